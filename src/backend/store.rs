@@ -88,7 +88,7 @@ pub(crate) trait LockStore: CleanupTarget {
 
 /// Makes the attempts of one call, and keeps what the deployment must remember between them.
 pub(crate) trait Acquirer<S: AcquireSpec> {
-    /// Sends the next [`attempt`](Self::attempt) as part of a `pipeline`.
+    /// Sends an attempt as part of a `pipeline`. [`collect`](Self::collect) must follow.
     fn begin(
         &mut self,
         acquire: &Acquire<S>,
@@ -101,9 +101,17 @@ pub(crate) trait Acquirer<S: AcquireSpec> {
     /// one. Calling this for all attempts of a pipeline lets their second rounds overlap too.
     fn advance(&mut self, _: &Acquire<S>, _: Option<&Notifications>, _: Budget) {}
 
-    /// Makes one attempt, or finishes the one that has been begun. After
-    /// [`prepare_to_block`](Self::prepare_to_block), the server first waits for the lock to be
-    /// released.
+    /// Finishes the attempt that has been begun. Returns `None` if it has not been applied and
+    /// needs to be sent by itself, such as after a redirect.
+    fn collect(
+        &mut self,
+        acquire: &Acquire<S>,
+        notifications: Option<&Notifications>,
+        budget: Budget,
+    ) -> Option<Result<AcquireReply<S::Reply>, Failure>>;
+
+    /// Makes one attempt. After [`prepare_to_block`](Self::prepare_to_block), the server first
+    /// waits for the lock to be released.
     fn attempt(
         &mut self,
         acquire: &Acquire<S>,

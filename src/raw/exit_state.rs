@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Result};
 use crate::timing::EXIT_LEASE;
 use crate::util::clock::BootTime;
 use crate::util::counter::{Counted, Counter};
@@ -46,8 +46,15 @@ impl Exit {
         code
     }
 
-    pub(super) fn is_requested(&self) -> bool {
+    fn is_requested(&self) -> bool {
         self.code.get().is_some()
+    }
+
+    pub(super) fn check_not_requested(&self) -> Result<()> {
+        if self.is_requested() {
+            return Err(Error::new(ErrorKind::Cancelled, "the process is exiting"));
+        }
+        Ok(())
     }
 
     /// Begins to shorten the leases, unless another thread has.

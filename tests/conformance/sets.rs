@@ -4,7 +4,7 @@
 //! waited for them.
 
 use leasehold::testing::begin_exit;
-use leasehold::{CancellationToken, LockOptions, MultiMutexGuard, Sendable};
+use leasehold::{CancellationToken, LockOptions, MultiMutex, MultiMutexGuard, Sendable};
 use test_support::Action::*;
 
 use crate::conformance::fixture::*;
@@ -87,6 +87,52 @@ fn shards_share_that_round_trip() -> TestResult {
     let proxies: Vec<_> = cluster.nodes.iter().map(|node| &*node.proxy).collect();
     assert_one_round_trip(&client_with_long_timeouts(cluster.builder()), &proxies, 1)?;
     assert!(proxies.iter().all(|proxy| proxy.count(is_release) > 0));
+    Ok(())
+}
+
+/// Returns a set whose slot has moved from node 0 to node 1 since its client last used it.
+fn moved_set(cluster: &ClusterFixture, client: &Client) -> Result<MultiMutex> {
+    let tag = cluster.name_on("tag", 0);
+    let set = client.multi_mutex(names().iter().map(|name| format!("{{{tag}}}{name}")));
+    set.lock()?.unlock()?;
+    let slot = cluster.slot(&tag);
+    cluster.begin_migration(slot, 0, 1);
+    let list = format!("CLUSTER GETKEYSINSLOT {slot} 1000");
+    for key in cluster.nodes[0].query::<Vec<String>>(&list) {
+        cluster.migrate_key(&key, 0, 1);
+    }
+    cluster.finish_migration(slot, 1);
+    Ok(set)
+}
+
+#[test]
+#[ignore = "long tier"]
+fn each_redirected_attempt_has_its_own_timeouts() -> TestResult {
+    let cluster = ClusterFixture::start(2, 0);
+    let set = moved_set(&cluster, &cluster.builder().build()?)?;
+    // Together, the attempts take longer than the default timeouts allow for one.
+    cluster.nodes[1]
+        .proxy
+        .always(is_acquire, DelayReply(ms(100)));
+    Ok(set.try_lock_for(TIMEOUT)?.unlock()?)
+}
+
+#[test]
+fn redirected_attempts_are_not_resent_only_to_be_rolled_back() -> TestResult {
+    let cluster = ClusterFixture::start(2, 0);
+    let set = moved_set(&cluster, &client_with_long_timeouts(cluster.builder()))?;
+    let target = &cluster.nodes[1].proxy;
+    let token = CancellationToken::new();
+    let wait = Wait::from(TIMEOUT).cancelled_by(&token);
+    let cancel = move |request: &Request| {
+        if is_acquire(request) {
+            token.cancel();
+        }
+        false
+    };
+    target.always(cancel, Reject);
+    assert_err(set.lock_with(wait), Cancelled);
+    assert_eq!(target.count(|request| request.contains("item-01")), 0);
     Ok(())
 }
 
@@ -215,6 +261,24 @@ fn cancellation_during_the_attempts_leaves_nothing(env: Env) -> TestResult {
     assert!(env.client.flush(TIMEOUT));
     busy.unlock()?;
     assert_untouched(&env, &["a", "b", "c"])
+}
+
+/// An exit may not leave time for a second round trip.
+#[apply(stores)]
+fn failed_set_is_rolled_back_in_one_round_trip(env: Env) -> TestResult {
+    let set = env.client.multi_mutex(["a", "b", "c", "d"]);
+    set.lock()?.unlock()?;
+    assert!(env.client.flush(TIMEOUT));
+    let busy = env.direct.mutex("c").lock()?;
+    // Only on Redlock does the refusal need a rollback too.
+    let is_cleanup = |request: &Request| request.runs("rollback") && !request.contains("{c}");
+    let lock = || set.try_lock().map(drop);
+    assert_err(
+        assert_pipelined(&[env.proxy()], is_cleanup, 3, lock),
+        WouldBlock,
+    );
+    busy.unlock()?;
+    assert_untouched(&env, &["a", "b", "c", "d"])
 }
 
 #[apply(stores)]

@@ -1,6 +1,7 @@
 //! The attempts of one call to acquire a lock from its primary.
 
 use std::mem;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,21 @@ impl<'a, S: AcquireSpec> PrimaryAcquirer<'a, S> {
         }
     }
 
+    /// A primary that is being replaced grants locks that their callers never get. Its successor
+    /// would seem to have forgotten those, and would block the lock for nobody's sake.
+    fn ignore_doubtful_holder(
+        &self,
+        acquire: &Acquire<S>,
+        mut reply: AcquireReply<S::Reply>,
+    ) -> AcquireReply<S::Reply> {
+        if let AcquireReply::Busy(busy) = &mut reply
+            && self.is_in_doubt(&acquire.keys)
+        {
+            busy.sighting = acquire.sighting.clone();
+        }
+        reply
+    }
+
     fn is_in_doubt(&self, keys: &Keys) -> bool {
         let node = self.primaries.cached_primary(keys);
         let replicas = node.as_ref().and_then(|node| node.replicas.as_ref());
@@ -52,6 +68,15 @@ impl<'a, S: AcquireSpec> PrimaryAcquirer<'a, S> {
     }
 }
 
+/// The waiter holds a grant itself, because it knows when to give up and how to renew.
+fn leave_to_waiter(slot: &mut Option<Shortfall>) -> impl FnMut(Shortfall) -> Result<(), Failure> {
+    *slot = None;
+    |shortfall| {
+        *slot = Some(shortfall);
+        Ok(())
+    }
+}
+
 impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
     fn begin(
         &mut self,
@@ -63,18 +88,29 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
         self.progress = self.primaries.start(acquire, budget, pipeline);
     }
 
+    fn collect(
+        &mut self,
+        acquire: &Acquire<S>,
+        _: Option<&Notifications>,
+        budget: Budget,
+    ) -> Option<Result<AcquireReply<S::Reply>, Failure>> {
+        let progress = mem::take(&mut self.progress);
+        let hold = leave_to_waiter(&mut self.shortfall);
+        // An acquire that may have been applied is never resent.
+        let ControlFlow::Break(reply) = self.primaries.collect(acquire, progress, budget, hold)
+        else {
+            return None;
+        };
+        Some(reply.map(|reply| self.ignore_doubtful_holder(acquire, reply)))
+    }
+
     fn attempt(
         &mut self,
         acquire: &Acquire<S>,
         _: Option<&Notifications>,
         budget: Budget,
     ) -> Result<AcquireReply<S::Reply>, Failure> {
-        self.shortfall = None;
-        // The waiter holds the grant itself, because it knows when to give up and how to renew.
-        let hold = |shortfall| {
-            self.shortfall = Some(shortfall);
-            Ok(())
-        };
+        let hold = leave_to_waiter(&mut self.shortfall);
         if let Some(blocking) = self.blocking.take() {
             let (node, connection) = *blocking;
             let judge = Judge::new(self.primaries, &node);
@@ -84,18 +120,10 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
                 result => return judge.accept_command(acquire, result?, hold),
             }
         }
-        let progress = mem::take(&mut self.progress);
-        let mut reply = self
+        let reply = self
             .primaries
-            .complete_with(acquire, progress, budget, hold)?;
-        // A primary that is being replaced grants locks that their callers never get. Its successor
-        // would seem to have forgotten those, and would block the lock for nobody's sake.
-        if let AcquireReply::Busy(busy) = &mut reply
-            && self.is_in_doubt(&acquire.keys)
-        {
-            busy.sighting = acquire.sighting.clone();
-        }
-        Ok(reply)
+            .send(acquire, Delivery::NotApplied, budget, hold)?;
+        Ok(self.ignore_doubtful_holder(acquire, reply))
     }
 
     fn take_shortfall(&mut self) -> Option<Shortfall> {

@@ -1,5 +1,6 @@
 //! Takes one command to its primary and judges the reply, whether it is alone or in a pipeline.
 
+use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use super::Primaries;
@@ -67,34 +68,53 @@ impl Primaries {
     ) -> Result<C::Reply, Failure> {
         // Short timeouts say how soon the server answers, which must not make a verdict too late.
         let give_up_at = budget.deadline().max(Instant::now() + MAX_REPLICA_HOLD);
-        self.complete_with(command, progress, budget, |shortfall| {
-            shortfall.wait(give_up_at)
-        })
+        let hold = |shortfall: Shortfall| shortfall.wait(give_up_at);
+        match self.collect(command, progress, budget, hold) {
+            ControlFlow::Break(result) => result,
+            ControlFlow::Continue(earlier) => self.send(command, earlier, budget, hold),
+        }
     }
 
-    /// Like [`complete`](Self::complete), but leaves a shortfall of replicas to `hold`.
-    pub(super) fn complete_with<C: Command>(
+    /// Returns the result of what a pipeline has sent, and leaves a shortfall of replicas to `hold`.
+    /// If `command` has yet to reach its primary, this returns the delivery so far instead.
+    pub(super) fn collect<C: Command>(
         &self,
         command: &C,
         progress: Progress<'_, C::Reply>,
         budget: Budget,
+        hold: impl FnOnce(Shortfall) -> Result<(), Failure>,
+    ) -> ControlFlow<Result<C::Reply, Failure>, Delivery> {
+        let (route, begun) = match progress {
+            Progress::Unsent(earlier) => return ControlFlow::Continue(earlier),
+            Progress::Routed(route, begun) => (route, begun),
+            Progress::Failed(failure) => return ControlFlow::Break(Err(failure)),
+        };
+        let node = route.node();
+        let judge = Judge::new(self, node);
+        let result = begun
+            .and_then(|begun| node.finish(begun, command, &judge, budget))
+            .and_then(|reply| judge.accept_command(command, reply, hold));
+        let should_resend = route.record(result.as_ref().err());
+        match result {
+            Err(failure) if should_resend => ControlFlow::Continue(failure.delivery),
+            result => ControlFlow::Break(result),
+        }
+    }
+
+    /// Sends `command` by itself, after attempts whose delivery is `earlier`.
+    pub(super) fn send<C: Command>(
+        &self,
+        command: &C,
+        mut earlier: Delivery,
+        budget: Budget,
         mut hold: impl FnMut(Shortfall) -> Result<(), Failure>,
     ) -> Result<C::Reply, Failure> {
-        let (route, mut begun, mut earlier) = match progress {
-            Progress::Unsent(earlier) => {
-                let routing = Routing::of(command, Duration::ZERO);
-                let route = self.route(&command.keys().lock, routing, budget)?;
-                (route, None, earlier)
-            }
-            Progress::Routed(route, begun) => (route, Some(begun), Delivery::NotApplied),
-            Progress::Failed(failure) => return Err(failure),
-        };
+        let routing = Routing::of(command, Duration::ZERO);
+        let route = self.route(&command.keys().lock, routing, budget);
+        let route = route.map_err(|failure| failure.after(earlier))?;
         route.follow(budget, |node, addressing| {
             let judge = Judge::new(self, node);
-            let reply = match begun.take() {
-                Some(begun) => begun.and_then(|begun| node.finish(begun, command, &judge, budget)),
-                None => node.execute(addressing, command, &judge, budget),
-            };
+            let reply = node.execute(addressing, command, &judge, budget);
             let result = reply.and_then(|reply| judge.accept_command(command, reply, &mut hold));
             let result = resolve_retry(&node.endpoint, command, earlier, result);
             if let Err(failure) = &result {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::cluster::Destination;
 use super::{Cluster, Primaries, Sentinel};
 use crate::backend::budget::Budget;
-use crate::backend::failure::Failure;
+use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::{Addressing, Node};
 use crate::error::Delivery;
 use crate::protocol::{Command, Keys, PrimaryCheck};
@@ -91,6 +91,21 @@ impl Route<'_> {
             Target::Sentinel(sentinel) => &sentinel.primary,
             Target::Cluster(_, destination) => &destination.member.node,
         }
+    }
+
+    /// Records the `failure`, if any, of a request that a pipeline has sent to
+    /// [`node`](Self::node). Returns whether to look for the primary again, and resend it.
+    pub(super) fn record(&self, failure: Option<&Failure>) -> bool {
+        let may_have_moved = match &self.target {
+            Target::Standalone(_) => false,
+            Target::Sentinel(sentinel) => sentinel.record(failure),
+            Target::Cluster(cluster, destination) => cluster.record(destination, failure),
+        };
+        // After a timeout, too little time is left.
+        let may_resend = |failure: &Failure| {
+            failure.cause != Cause::TimedOut && self.routing.may_resend(failure)
+        };
+        may_have_moved && failure.is_some_and(may_resend)
     }
 
     /// Calls `request` with the primary. After a failover or a redirect, it may call `request`

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -10,9 +11,11 @@ use crossbeam_channel::Receiver;
 use super::call::Call;
 use super::cutoff::hurried;
 use super::lock::RawLock;
+use super::rollback::roll_back_beside;
 use super::round::Round;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::Mode;
+use crate::raw::client::ClientInner;
 use crate::raw::guard::{RawGuard, send_all};
 use crate::raw::lease::Lease;
 use crate::raw::local_queue::Turn;
@@ -49,51 +52,57 @@ impl RawMultiGuard {
                 let ready = lock.check_ready(request, call);
                 ready.map_err(|error| lock.report_failure(error, call))?;
             }
+            let client = &locks[0].client;
+            let turn = Turn::unqueued();
             while all.guards.len() < locks.len() {
-                if let Err(error) = all.add_round(locks, &requests, call) {
+                let next = all.next_range(locks.len(), call);
+                let mut round = Round::begin(client, &requests[next], call, &turn);
+                if let Err(error) = all.add(&mut round, locks, &requests, call) {
                     let lock = &locks[all.guards.len().min(locks.len() - 1)];
-                    let error = lock.report_failure(error, call);
-                    all.roll_back_after(&error, call);
-                    return Err(error);
+                    all.roll_back_with(round, client, &error, call);
+                    return Err(lock.report_failure(error, call));
                 }
             }
             Ok(all)
         })
     }
 
-    /// Acquires at least one more of `locks`, and checks that the earlier ones are still held.
-    fn add_round(
-        &mut self,
-        locks: &[RawLock],
-        requests: &[AcquireRequest],
-        call: &Call,
-    ) -> Result<()> {
+    /// Returns which of `len` mutexes the next round tries.
+    fn next_range(&self, len: usize, call: &Call) -> Range<usize> {
         let start = self.guards.len();
         let waits = call.deadline.waits_for_holder() && !call.deadline.has_passed(Instant::now());
         // Two callers that do not wait could each get half of the same set, and would both fail.
         // The first mutex decides between them.
-        let end = if start == 0 && !waits { 1 } else { locks.len() };
-        let turn = Turn::unqueued();
-        let round = Round::begin(&locks[0].client, &requests[start..end], call, &turn);
-        for (index, result) in (start..).zip(round) {
-            let guard = result.map_err(Error::from).and_then(|acquisition| {
-                let request = requests[index].clone();
-                locks[index].guard(request, acquisition, None, call, self.ended.clone())
-            });
-            let guard = match guard {
-                Ok(guard) => guard,
-                // The loss of an earlier lock cancels the wait. The caller needs to hear of the
-                // loss, rather than of a cancellation that it never asked for.
-                Err(error) => return self.check_promptly().and(Err(error)),
-            };
+        if start == 0 && !waits {
+            0..1
+        } else {
+            start..len
+        }
+    }
+
+    /// Adds the mutexes that `round` acquires, and checks that the earlier ones are still held.
+    fn add(
+        &mut self,
+        round: &mut Round<'_>,
+        locks: &[RawLock],
+        requests: &[AcquireRequest],
+        call: &Call,
+    ) -> Result<()> {
+        let result = round.try_for_each(|acquisition| {
+            let index = self.guards.len();
+            let request = requests[index].clone();
+            let guard = locks[index].guard(request, acquisition?, None, call, self.ended.clone());
             self.leases.push(guard.lease().clone());
             self.guards.push(guard);
-        }
-        self.check_promptly()?;
-        if self.guards.len() < locks.len() {
-            call.check_cancelled()?;
-        }
-        Ok(())
+            if self.guards.len() < locks.len() {
+                call.check_cancelled()
+            } else {
+                locks[index].client.context.exit.check_not_requested()
+            }
+        });
+        // The loss of an earlier lock cancels the wait. The caller needs to hear of the loss,
+        // rather than of a cancellation that it never asked for.
+        self.check_promptly().and(result)
     }
 
     /// A plain `check` would wait for an exit, which in turn waits for the call that acquires.
@@ -101,13 +110,30 @@ impl RawMultiGuard {
         self.leases.iter().try_for_each(Lease::check_promptly)
     }
 
-    /// Rolls back the locks of a call that has failed.
-    fn roll_back_after(self, error: &Error, call: &Call) {
+    /// Rolls back the locks of a call that has failed, and the attempts of its last `round`. They
+    /// share one round trip, because an exit may not leave time for a second.
+    fn roll_back_with(
+        self,
+        mut round: Round<'_>,
+        client: &ClientInner,
+        error: &Error,
+        call: &Call,
+    ) {
+        let (leftovers, round_cutoff) = round.abandon();
         let cutoff = match error.kind() {
             ErrorKind::Cancelled => Some(hurried(call.cutoff())),
             _ => call.cutoff(),
         };
-        let _ = self.roll_back_until(cutoff);
+        roll_back_beside(
+            client,
+            call,
+            leftovers,
+            round_cutoff,
+            self.guards.len(),
+            || {
+                let _ = self.roll_back_until(cutoff);
+            },
+        );
     }
 
     fn roll_back_until(mut self, cutoff: Option<Instant>) -> Result<()> {

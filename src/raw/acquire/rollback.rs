@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::call::Call;
 use super::cutoff::hurried;
-use crate::backend::pipeline::begin_all;
+use crate::backend::pipeline::Pipeline;
 use crate::backend::{Budget, FollowUp, Hazard, Origin, follow_up};
 use crate::protocol::Cleanup;
 use crate::raw::client::ClientInner;
@@ -23,14 +23,30 @@ pub(super) fn roll_back(
     leftovers: Vec<Leftover>,
     cutoff: Option<Instant>,
 ) {
+    roll_back_beside(client, call, leftovers, cutoff, 0, || ());
+}
+
+/// Like [`roll_back`], but calls `send_others` before it waits, so that this many `others` share
+/// the round trip.
+pub(super) fn roll_back_beside(
+    client: &ClientInner,
+    call: &Call,
+    leftovers: Vec<Leftover>,
+    cutoff: Option<Instant>,
+    others: usize,
+    send_others: impl FnOnce(),
+) {
     let is_outage = leftovers
         .iter()
         .any(|leftover| leftover.hazard != Hazard::None);
     let budget = budget(client, call, is_outage, cutoff);
     let store = client.backend.store();
-    let replies = begin_all(&leftovers, |leftover, pipeline| {
-        store.begin_cleanup(&leftover.rollback, budget, pipeline)
-    });
+    let mut pipeline = Pipeline::new(leftovers.len() + others);
+    let begin =
+        |leftover: &Leftover| store.begin_cleanup(&leftover.rollback, budget, &mut pipeline);
+    let replies: Vec<_> = leftovers.iter().map(begin).collect();
+    drop(pipeline);
+    send_others();
     for (leftover, reply) in leftovers.into_iter().zip(replies) {
         let result = call.request(budget, reply);
         if follow_up(Origin::Unattended, &result, leftover.hazard) != FollowUp::Done {

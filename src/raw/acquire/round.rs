@@ -11,9 +11,10 @@
 //! cooldown, and the next holder sees the predecessor that this one would have seen.
 
 use std::collections::VecDeque;
+use std::time::Instant;
 
 use super::call::Call;
-use super::rollback::roll_back;
+use super::rollback::{Leftover, roll_back};
 use super::waiter::Waiter;
 use crate::backend::Failure;
 use crate::backend::pipeline::begin_all;
@@ -23,11 +24,15 @@ use crate::raw::local_queue::Turn;
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 
 /// Yields the result of each mutex in order, and ends after the first that has had to wait.
-/// Dropping it rolls back the attempts that are left.
+/// After a failure, [`abandon`](Self::abandon) must follow.
 pub(super) struct Round<'a> {
     client: &'a ClientInner,
     call: &'a Call,
     waiters: VecDeque<Waiter<'a, MutexSpec>>,
+    /// What the mutex that has failed needs to have rolled back.
+    failed: Option<Leftover>,
+    /// The cutoff of the mutex whose turn it is.
+    cutoff: Option<Instant>,
 }
 
 impl<'a> Round<'a> {
@@ -47,20 +52,23 @@ impl<'a> Round<'a> {
             client,
             call,
             waiters: waiters.into(),
+            failed: None,
+            cutoff: call.cutoff(),
         }
     }
 
-    fn withdraw_the_rest(&mut self) {
-        let Some(first) = self.waiters.front() else {
-            return;
-        };
-        let cutoff = first.cutoff;
-        let leftovers: Vec<_> = self
-            .waiters
-            .drain(..)
-            .filter_map(Waiter::withdraw)
-            .collect();
-        roll_back(self.client, self.call, leftovers, cutoff);
+    /// Ends the round. Returns what its attempts have left, and the cutoff for rolling that back.
+    pub(super) fn abandon(&mut self) -> (Vec<Leftover>, Option<Instant>) {
+        let later = self.waiters.drain(..).filter_map(Waiter::withdraw);
+        let leftovers = self.failed.take().into_iter().chain(later).collect();
+        (leftovers, self.cutoff)
+    }
+
+    fn roll_back_the_rest(&mut self) {
+        let (leftovers, cutoff) = self.abandon();
+        if !leftovers.is_empty() {
+            roll_back(self.client, self.call, leftovers, cutoff);
+        }
     }
 }
 
@@ -68,16 +76,21 @@ impl Iterator for Round<'_> {
     type Item = Result<Acquisition, Failure>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let waiter = self.waiters.pop_front()?;
+        let mut waiter = self.waiters.pop_front()?;
         // What the call has seen so far concerns the earlier mutexes.
         self.call.seen.take();
-        let result = waiter.run(|| self.withdraw_the_rest());
+        self.cutoff = self.call.cutoff();
+        let result = waiter.acquire(|| self.roll_back_the_rest());
+        if result.is_err() {
+            self.failed = waiter.leftover();
+        }
         Some(result.map(|Admission::Granted(acquisition)| acquisition))
     }
 }
 
+/// This matters only during a panic.
 impl Drop for Round<'_> {
     fn drop(&mut self) {
-        self.withdraw_the_rest();
+        self.roll_back_the_rest();
     }
 }

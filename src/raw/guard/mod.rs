@@ -26,7 +26,7 @@ use super::deadlock;
 use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
-use crate::error::{Error, ErrorKind, LossReason, Result};
+use crate::error::{LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Outcome, Owner, Release, Rollback};
 use crate::telemetry::EventKind;
 use crate::util::counter::Counted;
@@ -92,11 +92,11 @@ impl RawGuard {
     /// its critical section just before the process ends, and the next holder would be told of
     /// abandoned work that need never have started.
     pub(super) fn unless_exiting(mut self) -> Result<Self> {
-        if !self.client.context.exit.is_requested() {
-            return Ok(self);
+        if let Err(error) = self.client.context.exit.check_not_requested() {
+            let _ = self.end_unused().send(None);
+            return Err(error);
         }
-        let _ = self.end_unused().send(None);
-        Err(Error::new(ErrorKind::Cancelled, "the process is exiting"))
+        Ok(self)
     }
 
     pub(crate) fn lease(&self) -> &Lease {

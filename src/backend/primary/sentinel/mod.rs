@@ -186,24 +186,26 @@ impl Sentinel {
         withdrawn: Option<&Signal>,
         mut request: impl FnMut(&Node) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut attempt = || {
-            let result = request(&self.primary);
-            if result.as_ref().is_err_and(Failure::is_transient) {
-                *self.failed_at.lock() = Some(self.clock.now());
-            }
-            result
-        };
-        match attempt() {
-            Err(Failure {
-                cause: Cause::Disconnected,
-                delivery: Delivery::NotApplied,
-                ..
-            }) => {
-                self.check_unless_withdrawn(check, Duration::ZERO, budget, withdrawn)?;
-                attempt()
-            }
-            result => result,
+        let result = request(&self.primary);
+        if !self.record(result.as_ref().err()) {
+            return result;
         }
+        self.check_unless_withdrawn(check, Duration::ZERO, budget, withdrawn)?;
+        let result = request(&self.primary);
+        self.record(result.as_ref().err());
+        result
+    }
+
+    /// Records the `failure` of a request, if any. Returns whether it was not applied because the
+    /// primary may have changed.
+    pub(super) fn record(&self, failure: Option<&Failure>) -> bool {
+        let Some(failure) = failure else {
+            return false;
+        };
+        if failure.is_transient() {
+            *self.failed_at.lock() = Some(self.clock.now());
+        }
+        failure.cause == Cause::Disconnected && failure.delivery == Delivery::NotApplied
     }
 
     pub(crate) fn check_primary(&self, check: PrimaryCheck, budget: Budget) -> Result<(), Failure> {
