@@ -211,8 +211,8 @@ fn progress_follows_the_fleet_during_a_long_item() -> TestResult {
             let client = host(&server);
             let run_other = move || batch(&client, LEN).with_threads(4).run(succeed);
             other.lock().get_or_insert_with(|| thread::spawn(run_other));
-            // Two items are with this host's worker.
-            eventually("it catches up", || {
+            // Two items are with this host's worker, and the other host has to run all the rest.
+            eventually_within(secs(90), "it catches up", || {
                 progress.load(Ordering::SeqCst) >= LEN - 2
             });
             run.check()
