@@ -18,7 +18,7 @@ mod tally;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
 use redis::{InfoDict, Value};
 
 use self::prober::Prober;
@@ -112,7 +112,7 @@ impl Replicas {
     }
 
     /// Returns the state of `term`, unless that term has ended.
-    fn state(&self, term: Term) -> Option<MappedMutexGuard<'_, State>> {
+    fn state(&self, term: Term) -> Option<MutexGuard<'_, State>> {
         let mut state = self.state.lock();
         if term != self.pool.endpoint().term() {
             return None;
@@ -123,7 +123,7 @@ impl Replicas {
                 ..State::default()
             };
         }
-        Some(MutexGuard::map(state, |state| state))
+        Some(state)
     }
 
     pub(crate) fn announce(&self, announcement: Announcement) {

@@ -14,9 +14,7 @@ pub use channel::{Receiver, Select, SelectedOperation, Sender, bounded, never, u
 pub use condvar::Condvar;
 pub use crossbeam_channel::{RecvError, RecvTimeoutError, SendError, TryRecvError, TrySendError};
 pub use mutex::{Mutex, Mutex as FairMutex};
-pub use shuttle_parking_lot_impl::{
-    MappedMutexGuard, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard,
-};
+pub use shuttle_parking_lot_impl::{MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use ::std::time::{Duration, Instant};
 
