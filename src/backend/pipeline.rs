@@ -35,6 +35,12 @@ impl Pipeline {
             failure: None,
         }
     }
+
+    /// Starts a pipeline for a caller that has something else to do before it collects the replies.
+    /// Even a single request is then sent at once.
+    pub(crate) fn eager() -> Self {
+        Self::new(usize::MAX)
+    }
 }
 
 /// Calls `begin` for each of `items`, and then sends their requests.

@@ -11,11 +11,9 @@ use crossbeam_channel::Receiver;
 use super::call::Call;
 use super::cutoff::hurried;
 use super::lock::RawLock;
-use super::rollback::roll_back_beside;
 use super::round::Round;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::Mode;
-use crate::raw::client::ClientInner;
 use crate::raw::guard::{RawGuard, send_all};
 use crate::raw::lease::Lease;
 use crate::raw::local_queue::Turn;
@@ -59,7 +57,7 @@ impl RawMultiGuard {
                 let mut round = Round::begin(client, &requests[next], call, &turn);
                 if let Err(error) = all.add(&mut round, locks, &requests, call) {
                     let lock = &locks[all.guards.len().min(locks.len() - 1)];
-                    all.roll_back_with(round, client, &error, call);
+                    all.roll_back_with(round, &error, call);
                     return Err(lock.report_failure(error, call));
                 }
             }
@@ -112,28 +110,13 @@ impl RawMultiGuard {
 
     /// Rolls back the locks of a call that has failed, and the attempts of its last `round`. They
     /// share one round trip, because an exit may not leave time for a second.
-    fn roll_back_with(
-        self,
-        mut round: Round<'_>,
-        client: &ClientInner,
-        error: &Error,
-        call: &Call,
-    ) {
-        let (leftovers, round_cutoff) = round.abandon();
+    fn roll_back_with(self, mut round: Round<'_>, error: &Error, call: &Call) {
+        round.abandon();
         let cutoff = match error.kind() {
             ErrorKind::Cancelled => Some(hurried(call.cutoff())),
             _ => call.cutoff(),
         };
-        roll_back_beside(
-            client,
-            call,
-            leftovers,
-            round_cutoff,
-            self.guards.len(),
-            || {
-                let _ = self.roll_back_until(cutoff);
-            },
-        );
+        let _ = self.roll_back_until(cutoff);
     }
 
     fn roll_back_until(mut self, cutoff: Option<Instant>) -> Result<()> {

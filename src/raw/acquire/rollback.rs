@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use super::call::Call;
 use super::cutoff::hurried;
-use crate::backend::pipeline::Pipeline;
+use crate::backend::pipeline::{PendingReply, Pipeline};
 use crate::backend::{Budget, FollowUp, Hazard, Origin, follow_up};
-use crate::protocol::Cleanup;
+use crate::protocol::{Cleanup, Ownership};
 use crate::raw::client::ClientInner;
 
 /// An owner ID that may have a grant or a place in a queue.
@@ -16,41 +16,48 @@ pub(super) struct Leftover {
     pub(super) hazard: Hazard,
 }
 
-/// Rolls back `leftovers` together, and leaves to the background worker what that does not settle.
-pub(super) fn roll_back(
-    client: &ClientInner,
-    call: &Call,
-    leftovers: Vec<Leftover>,
-    cutoff: Option<Instant>,
-) {
-    roll_back_beside(client, call, leftovers, cutoff, 0, || ());
+/// Rollbacks that have been begun. Dropping this waits for their replies, and leaves to the
+/// background worker what those do not settle.
+pub(super) struct Rollbacks<'a> {
+    client: &'a ClientInner,
+    call: &'a Call,
+    budget: Budget,
+    begun: Vec<(PendingReply<'a, Ownership>, Leftover)>,
 }
 
-/// Like [`roll_back`], but calls `send_others` before it waits, so that this many `others` share
-/// the round trip.
-pub(super) fn roll_back_beside(
-    client: &ClientInner,
-    call: &Call,
-    leftovers: Vec<Leftover>,
-    cutoff: Option<Instant>,
-    others: usize,
-    send_others: impl FnOnce(),
-) {
-    let is_outage = leftovers
-        .iter()
-        .any(|leftover| leftover.hazard != Hazard::None);
-    let budget = budget(client, call, is_outage, cutoff);
-    let store = client.backend.store();
-    let mut pipeline = Pipeline::new(leftovers.len() + others);
-    let begin =
-        |leftover: &Leftover| store.begin_cleanup(&leftover.rollback, budget, &mut pipeline);
-    let replies: Vec<_> = leftovers.iter().map(begin).collect();
-    drop(pipeline);
-    send_others();
-    for (leftover, reply) in leftovers.into_iter().zip(replies) {
-        let result = call.request(budget, reply);
-        if follow_up(Origin::Unattended, &result, leftover.hazard) != FollowUp::Done {
-            client.background.submit(leftover.rollback, None);
+impl<'a> Rollbacks<'a> {
+    pub(super) fn begin(
+        client: &'a ClientInner,
+        call: &'a Call,
+        leftovers: Vec<Leftover>,
+        cutoff: Option<Instant>,
+        mut pipeline: Pipeline,
+    ) -> Self {
+        let is_outage = leftovers
+            .iter()
+            .any(|leftover| leftover.hazard != Hazard::None);
+        let budget = budget(client, call, is_outage, cutoff);
+        let store = client.backend.store();
+        let begin = |leftover: Leftover| {
+            let reply = store.begin_cleanup(&leftover.rollback, budget, &mut pipeline);
+            (reply, leftover)
+        };
+        Self {
+            client,
+            call,
+            budget,
+            begun: leftovers.into_iter().map(begin).collect(),
+        }
+    }
+}
+
+impl Drop for Rollbacks<'_> {
+    fn drop(&mut self) {
+        for (reply, leftover) in self.begun.drain(..) {
+            let result = self.call.request(self.budget, reply);
+            if follow_up(Origin::Unattended, &result, leftover.hazard) != FollowUp::Done {
+                self.client.background.submit(leftover.rollback, None);
+            }
         }
     }
 }

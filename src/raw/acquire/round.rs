@@ -14,17 +14,17 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use super::call::Call;
-use super::rollback::{Leftover, roll_back};
+use super::rollback::{Leftover, Rollbacks};
 use super::waiter::Waiter;
 use crate::backend::Failure;
-use crate::backend::pipeline::begin_all;
+use crate::backend::pipeline::{Pipeline, begin_all};
 use crate::protocol::MutexSpec;
 use crate::raw::client::ClientInner;
 use crate::raw::local_queue::Turn;
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 
 /// Yields the result of each mutex in order, and ends after the first that has had to wait.
-/// After a failure, [`abandon`](Self::abandon) must follow.
+/// Dropping it rolls back the attempts that are left, and waits for all of its rollbacks.
 pub(super) struct Round<'a> {
     client: &'a ClientInner,
     call: &'a Call,
@@ -33,6 +33,8 @@ pub(super) struct Round<'a> {
     failed: Option<Leftover>,
     /// The cutoff of the mutex whose turn it is.
     cutoff: Option<Instant>,
+    /// The rollbacks whose replies have not been collected.
+    rollbacks: Vec<Rollbacks<'a>>,
 }
 
 impl<'a> Round<'a> {
@@ -54,21 +56,28 @@ impl<'a> Round<'a> {
             waiters: waiters.into(),
             failed: None,
             cutoff: call.cutoff(),
+            rollbacks: Vec::new(),
         }
     }
 
-    /// Ends the round. Returns what its attempts have left, and the cutoff for rolling that back.
-    pub(super) fn abandon(&mut self) -> (Vec<Leftover>, Option<Instant>) {
+    /// Ends the round, and sends the rollbacks of its attempts without waiting for their replies.
+    pub(super) fn abandon(&mut self) {
         let later = self.waiters.drain(..).filter_map(Waiter::withdraw);
-        let leftovers = self.failed.take().into_iter().chain(later).collect();
-        (leftovers, self.cutoff)
+        let leftovers: Vec<_> = self.failed.take().into_iter().chain(later).collect();
+        if !leftovers.is_empty() {
+            let pipeline = Pipeline::eager();
+            let rollbacks =
+                Rollbacks::begin(self.client, self.call, leftovers, self.cutoff, pipeline);
+            self.rollbacks.push(rollbacks);
+        }
     }
 
-    fn roll_back_the_rest(&mut self) {
-        let (leftovers, cutoff) = self.abandon();
-        if !leftovers.is_empty() {
-            roll_back(self.client, self.call, leftovers, cutoff);
-        }
+    /// Prepares for a wait. The first wait overlaps with the rollbacks, whose replies would only
+    /// delay a handoff. Any that has failed goes to the background worker before the second, so it
+    /// cannot cause a deadlock.
+    fn before_retry(&mut self) {
+        self.rollbacks.clear();
+        self.abandon();
     }
 }
 
@@ -80,7 +89,7 @@ impl Iterator for Round<'_> {
         // What the call has seen so far concerns the earlier mutexes.
         self.call.seen.take();
         self.cutoff = self.call.cutoff();
-        let result = waiter.acquire(|| self.roll_back_the_rest());
+        let result = waiter.acquire(|| self.before_retry());
         if result.is_err() {
             self.failed = waiter.leftover();
         }
@@ -88,9 +97,8 @@ impl Iterator for Round<'_> {
     }
 }
 
-/// This matters only during a panic.
 impl Drop for Round<'_> {
     fn drop(&mut self) {
-        self.roll_back_the_rest();
+        self.abandon();
     }
 }
