@@ -221,8 +221,13 @@ fn progress_follows_the_fleet_during_a_long_item() -> TestResult {
 }
 
 fn stop_at_item_50() -> TestResult {
+    // The lease must not expire by itself, however long the survivor takes for the other items.
     let builder = Client::builder().url(&child_args()[0]).ttl(HOUR);
-    batch(&client_with_long_timeouts(builder), LEN).run(|&item, run| {
+    let client = builder
+        .io_timeout(secs(60))
+        .connect_timeout(secs(60))
+        .build()?;
+    batch(&client, LEN).run(|&item, run| {
         assert!(item <= 50, "it has repeated item {item}");
         if item == 50 {
             send_line("stopped");
