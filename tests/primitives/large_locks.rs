@@ -53,13 +53,14 @@ fn assert_flat<T>(fill: impl Fn(&ProxiedServer, &Client, u32) -> T, ask: impl Fn
     assert!(large.bytes <= 2 * small.bytes, "{small:?} {large:?}");
 }
 
-/// Queues waiters that have last polled `seconds` from now. `base` is the prefix of the keys.
+/// Queues waiters that have last polled `seconds` from now. `base` is the prefix of the keys. Those
+/// that an earlier call has queued keep their places.
 fn add_waiters(server: &ProxiedServer, base: &str, share: &str, count: u32, seconds: i32) {
     let script = Script::new(
         "local now = redis.call('TIME')[1]
         for i = 1, tonumber(ARGV[2]) do
           local owner = ARGV[1] .. string.format('%032x', i)
-          redis.call('ZADD', KEYS[1], string.format('%d%06d', now - 60, i), owner)
+          redis.call('ZADD', KEYS[1], 'NX', string.format('%d%06d', now - 60, i), owner)
           redis.call('HSET', KEYS[2], owner, 'polled=' .. now + ARGV[3] .. '000 channel=c')
         end",
     );
