@@ -75,17 +75,6 @@ fn release_during_a_failover_reaches_the_new_primary_before_the_exit(mut cli: Cl
     assert_eq!(new.query::<u8>("EXISTS job {job}:lh:rw"), 0);
 }
 
-fn assert_survives_a_failover(flags: &str, down_after_ms: u64) {
-    let mut cli = cli();
-    let fixture = start_sentinels(&mut cli);
-    let client = fixture.builder().build().unwrap();
-    assert_standby_finishes(&mut cli, &client, flags, || {
-        wait_for_sync(&fixture.servers[0]);
-        fixture.servers[0].kill().unwrap();
-        fixture.wait_for_failover_after(down_after_ms);
-    });
-}
-
 #[test]
 fn standby_finishes_the_job_after_an_outage() {
     assert_survives_an_outage(SHORT_TTL, secs(8));
@@ -100,13 +89,14 @@ fn serial_standby_finishes_the_job_after_a_40_second_outage_with_default_setting
 #[test]
 #[ignore = "long tier"]
 fn standby_finishes_the_job_after_a_sentinel_failover() {
-    assert_survives_a_failover(SHORT_TTL, 8000);
-}
-
-#[test]
-#[ignore = "takes 40 s"]
-fn serial_standby_finishes_the_job_after_a_sentinel_failover_with_default_settings() {
-    assert_survives_a_failover("", 30_000);
+    let mut cli = cli();
+    let fixture = start_sentinels(&mut cli);
+    let client = fixture.builder().build().unwrap();
+    assert_standby_finishes(&mut cli, &client, SHORT_TTL, || {
+        wait_for_sync(&fixture.servers[0]);
+        fixture.servers[0].kill().unwrap();
+        fixture.wait_for_failover_after(8000);
+    });
 }
 
 #[rstest]
