@@ -131,8 +131,13 @@ fn redirected_attempts_are_not_resent_only_to_be_rolled_back() -> TestResult {
         false
     };
     target.always(cancel, Reject);
+    cluster.nodes[0].proxy.reset_counts();
     assert_err(set.lock_with(wait), Cancelled);
-    assert_eq!(target.count(|request| request.contains("item-01")), 0);
+    // If the client has refreshed its slot map meanwhile, the one attempt goes to the target.
+    let is_later = |request: &Request| is_acquire(request) && request.contains("item-01");
+    let mut attempts = cluster.nodes[0].proxy.count(is_later);
+    attempts += target.count(|request| is_later(request) && request.name() == "EVALSHA");
+    assert_eq!(attempts, 1);
     Ok(())
 }
 
