@@ -201,9 +201,11 @@ fn assert_service_recovers(store: Store, slowdown: u32) {
     assert!(successes * 100 >= total * 99);
 }
 
+/// Even when slowed down, this cannot run beside a test that saturates the CPU. That acts as a
+/// second pause, whose victims would count among the later calls.
 #[rstest]
-#[ignore = "long tier"]
-fn service_recovers_from_a_pause(#[values(Store::Standalone, Store::Redlock)] store: Store) {
+#[ignore = "needs a quiet machine"]
+fn serial_service_recovers_from_a_pause(#[values(Store::Standalone, Store::Redlock)] store: Store) {
     assert_service_recovers(store, 5);
 }
 
