@@ -65,6 +65,21 @@ fn semaphore_callers_never_exceed_their_own_limits() {
     check_invariants(Semaphore);
 }
 
+/// One client holds a permit, and another with a higher limit gets a reservation beside it. The third
+/// waits, and has to notice that the holder's lease is gone.
+#[test]
+fn sighting_describes_a_holder_rather_than_a_reservation_that_outlasts_it() {
+    let steps = [
+        Step::Client(26, 0),
+        Step::Client(12, 27),
+        Step::Client(1, 44),
+        Step::LoseData(Loss::Lease),
+    ];
+    let server = Server::new();
+    let mut simulation = Simulation::new(&server, Semaphore, SHORT_TTL);
+    simulation.run(&steps).unwrap();
+}
+
 #[test]
 fn crash_is_reported_to_the_next_holder() {
     let server = Server::new();

@@ -109,15 +109,18 @@ local function sight(state, caller, place, seen, ttl_ms)
   end
 
   local reserved_owner, reserved_ms = string.match(reserved or '', '^(%S+) (%d+)$')
+  -- A holder comes first even if a reservation outlasts it, because only a holder's sighting shows
+  -- that a lease has ended early.
+  local successor
   for i = #last - 1, 1, -2 do
     local owner, expiry_ms = last[i], tonumber(last[i + 1])
     local holder = redis.call('HGET', record, 'holder:' .. owner)
     if holder then
       return describe(owner, holder, expiry_ms)
     elseif owner == reserved_owner and expiry_ms == tonumber(reserved_ms) then
-      return describe_successor(owner)
+      successor = owner
     end
   end
-  local head = imminent_head(state.keys.queue, caller, ms_until_next_expiry(state))
-  return head and describe_successor(head) or false
+  successor = successor or imminent_head(state.keys.queue, caller, ms_until_next_expiry(state))
+  return successor and describe_successor(successor) or false
 end
