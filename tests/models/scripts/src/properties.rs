@@ -76,7 +76,7 @@ fn sighting_describes_a_holder_rather_than_a_reservation_that_outlasts_it() {
         Step::LoseData(Loss::Lease),
     ];
     let server = Server::new();
-    let mut simulation = Simulation::new(&server, Semaphore, SHORT_TTL);
+    let simulation = Simulation::new(&server, Semaphore, SHORT_TTL);
     simulation.run(&steps).unwrap();
 }
 
