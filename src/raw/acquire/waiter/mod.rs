@@ -1,0 +1,363 @@
+//! Repeats the acquire script until the server grants the lock or the caller gives up.
+//!
+//! A [`Waiter`] makes *attempts* under a random *owner ID*. If the lock is busy and the caller
+//! wants to wait, the server adds that ID to the lock's queue. The waiter then sleeps until the
+//! server notifies it or its next *poll* is due, and makes another attempt. Polls make up for lost
+//! notifications, and show the server that the waiter is alive. `pause` covers the time between two
+//! attempts, and `cleanup` removes what the attempts of an owner ID have left on the server.
+//!
+//! At the head of the queue, one attempt can be a [`BlockedClaim`], which is sent in advance.
+//!
+//! Each attempt carries what the last refusal has said about the holder. See [`Sightings`].
+//!
+//! [`Sightings`]: super::sightings::Sightings
+
+mod cleanup;
+mod pause;
+
+use std::ops::Range;
+use std::time::Instant;
+
+use super::blocked_claim::BlockedClaim;
+use super::call::Call;
+use super::held_grant::HeldGrant;
+use super::last_seen::Obstacle;
+use super::wait_state::{Setback, WaitState};
+use crate::backend::pipeline::Pipeline;
+use crate::backend::{Acquirer, Budget, Failure, Notifications, Shortfall};
+use crate::error::{Delivery, Error, ErrorKind, Result};
+use crate::protocol::{Acquire, AcquireReply, AcquireSpec, Busy, Grant, Owner, Renew};
+use crate::raw::client::ClientInner;
+use crate::raw::deadlock;
+use crate::raw::local_queue::{Status, Turn};
+use crate::raw::request::{AcquireRequest, Acquisition, Admission};
+use crate::timing::ROLLBACK_TIMEOUT;
+use crate::util::clock::BootTime;
+
+/// When an attempt was sent, and its reply.
+type Attempt<S> = (
+    BootTime,
+    Result<AcquireReply<<S as AcquireSpec>::Reply>, Failure>,
+);
+
+pub(super) struct Waiter<'a, S: AcquireSpec> {
+    client: &'a ClientInner,
+    request: &'a AcquireRequest,
+    call: &'a Call,
+    turn: &'a Turn,
+    /// The call's cutoff when this waiter began to run. Later answers buy time only for the other
+    /// mutexes of a set.
+    cutoff: Option<Instant>,
+    command: Acquire<S>,
+    state: WaitState,
+    acquirer: Box<dyn Acquirer<S> + 'a>,
+    /// When a pipeline sent the next attempt, and the budget that it got then.
+    begun: Option<(BootTime, Budget)>,
+    /// `None` if the caller does not wait, and so does not join the queue.
+    notifications: Option<Notifications>,
+    /// Whether the server may have queued or granted the current owner ID.
+    delivery: Delivery,
+    blocked_claim: BlockedClaim,
+    deadlock_edge: Option<deadlock::Edge>,
+}
+
+impl<'a, S: AcquireSpec> Waiter<'a, S> {
+    /// Sends the first attempt as part of a `pipeline`. [`acquire`](Self::acquire) or
+    /// [`withdraw`](Self::withdraw) must follow.
+    pub(super) fn begin(&mut self, pipeline: &mut Pipeline) {
+        let (sent_at, budget) = self.prepare_attempt();
+        let notifications = self.notifications.as_ref();
+        self.acquirer
+            .begin(&self.command, notifications, budget, pipeline);
+        self.begun = Some((sent_at, budget));
+    }
+
+    /// See [`Acquirer::advance`].
+    pub(super) fn advance(&mut self) {
+        if let Some((_, budget)) = self.begun {
+            let notifications = self.notifications.as_ref();
+            self.acquirer.advance(&self.command, notifications, budget);
+        }
+    }
+
+    /// Waits for the lock. Before it returns an error, it rolls back.
+    ///
+    /// Without a rollback, a grant whose reply was lost would keep everybody out for a TTL. A place
+    /// in the queue would delay the next waiter, because the server reserves the lock for the head
+    /// of the queue.
+    pub(super) fn run(mut self) -> Result<Admission<Acquisition, S::Done>, Failure> {
+        self.acquire(|| ()).inspect_err(|_| self.roll_back())
+    }
+
+    /// Waits for the lock, and calls `before_retry` whenever an attempt has not got it and another
+    /// will follow. After an error, the caller must roll back the [`leftover`](Self::leftover).
+    pub(super) fn acquire(
+        &mut self,
+        before_retry: impl FnMut(),
+    ) -> Result<Admission<Acquisition, S::Done>, Failure> {
+        self.cutoff = self.call.cutoff();
+        let admission = self.repeat_attempts(before_retry)?;
+        self.call.missing_ttls.forget(&self.request.keys);
+        self.call.sightings.set(&self.request.keys, None);
+        self.call.seen.borrow_mut().on_grant();
+        self.turn.report(Status::Held);
+        Ok(admission)
+    }
+
+    fn repeat_attempts(
+        &mut self,
+        mut before_retry: impl FnMut(),
+    ) -> Result<Admission<Acquisition, S::Done>, Failure> {
+        let clock = &self.client.context.clock;
+        loop {
+            let (mut sent_at, mut reply) = self.attempt();
+            if let Some(shortfall) = self.acquirer.take_shortfall()
+                && reply.is_ok()
+            {
+                match self.hold_grant(&shortfall, sent_at) {
+                    Ok(leased_at) => sent_at = leased_at,
+                    Err(failure) => reply = Err(failure),
+                }
+            }
+            let round_trip = sent_at..clock.now();
+            self.check_cancelled_during_block(&reply)?;
+            let setback = match reply {
+                Ok(AcquireReply::Granted(grant)) => match self.accept(grant, round_trip) {
+                    Ok(acquisition) => return Ok(Admission::Granted(acquisition)),
+                    Err(failure) => self.on_failure(failure)?,
+                },
+                Ok(AcquireReply::Done(reply)) => {
+                    return Ok(Admission::Done(self.command.spec.conclude(reply)?));
+                }
+                Ok(AcquireReply::Busy(busy)) => self.on_busy(busy)?,
+                Ok(AcquireReply::Again) => {
+                    self.on_again()?;
+                    continue;
+                }
+                Err(failure) => self.on_failure(failure)?,
+            };
+            self.wait(setback, &mut before_retry)?;
+        }
+    }
+
+    /// Sends the acquire script once, unless a pipeline has. Returns when it was sent, and its
+    /// reply.
+    fn attempt(&mut self) -> Attempt<S> {
+        if let Some(attempt) = self.collect() {
+            return attempt;
+        }
+        let (sent_at, budget) = self.prepare_attempt();
+        let notifications = self.notifications.as_ref();
+        let send = |budget| self.acquirer.attempt(&self.command, notifications, budget);
+        (sent_at, self.call.request(budget, send))
+    }
+
+    /// Waits for the attempt that a pipeline has sent, if there is one that has reached its server.
+    fn collect(&mut self) -> Option<Attempt<S>> {
+        let (sent_at, budget) = self.begun.take()?;
+        let notifications = self.notifications.as_ref();
+        let collect = |budget| {
+            let reply = self.acquirer.collect(&self.command, notifications, budget);
+            reply.transpose()
+        };
+        Some((sent_at, self.call.request(budget, collect).transpose()?))
+    }
+
+    /// Returns the time and the budget of an attempt that is about to be sent.
+    fn prepare_attempt(&mut self) -> (BootTime, Budget) {
+        let budget = self.budget();
+        self.blocked_claim = self.blocked_claim.next(self.favors_blocking(budget));
+        self.command.wants_wake_push = self.blocked_claim == BlockedClaim::Announced;
+        (self.client.context.clock.now(), budget)
+    }
+
+    /// Keeps a grant until the verdict on its replicas, and returns when its lease now begins.
+    fn hold_grant(
+        &mut self,
+        shortfall: &Shortfall,
+        sent_at: BootTime,
+    ) -> Result<BootTime, Failure> {
+        self.delivery = Delivery::MaybeApplied;
+        let grant = HeldGrant {
+            client: self.client,
+            call: self.call,
+            renew: Renew::new(
+                self.request.keys.clone(),
+                self.command.owner,
+                self.command.ttl,
+            ),
+            // The rest of the time is for the rollback.
+            give_up_at: self.cutoff.map(|cutoff| cutoff - ROLLBACK_TIMEOUT),
+        };
+        let renewed_at = grant.await_verdict(shortfall)?;
+        Ok(renewed_at.unwrap_or(sent_at))
+    }
+
+    /// Accepts a grant, unless its reply took most of the TTL.
+    ///
+    /// The lease began on the server at some time after the request was sent. The caller would
+    /// otherwise enter its critical section with a lease that is about to expire, or that has
+    /// already passed to somebody else. The request's timeout does not prevent that if this process
+    /// was paused. The failure is transient, so a caller that waits rolls back and tries again.
+    fn accept(&self, grant: Grant, round_trip: Range<BootTime>) -> Result<Acquisition, Failure> {
+        let ttl = self.request.options.lease.initial_ttl();
+        if round_trip.end.since(round_trip.start) >= ttl * 9 / 10 {
+            let message = format!("the lease of {ttl:?} had nearly expired when the reply arrived");
+            let error = Error::new(ErrorKind::LeaseTooShort, message);
+            return Err(Failure::maybe_applied(error));
+        }
+        let who = (self.command.owner, self.command.identity.clone());
+        let was_busy = self.call.seen.borrow().was_busy;
+        let acquisition = Acquisition::new(self.request, who, grant, round_trip, was_busy);
+        Ok(acquisition)
+    }
+
+    /// Fails if the call was cancelled while it waited for the `reply` to a blocked claim, even if
+    /// that has granted the lock. The rollback then frees it.
+    ///
+    /// A cancellation does not interrupt the block itself. If it did, the claim would stay on the
+    /// server, and could be granted after its rollback.
+    fn check_cancelled_during_block(
+        &mut self,
+        reply: &Result<AcquireReply<S::Reply>, Failure>,
+    ) -> Result<()> {
+        if self.blocked_claim != BlockedClaim::Sent {
+            return Ok(());
+        }
+        let Err(cancelled) = self.call.check_cancelled() else {
+            return Ok(());
+        };
+        // A claim that has timed out or lost its connection may still be granted. Recording the
+        // failure makes `roll_back` repeat the rollback, which may have come too early.
+        if let Err(failure) = reply {
+            self.on_failure(failure.clone())?;
+        }
+        Err(cancelled)
+    }
+
+    fn on_busy(&mut self, busy: Busy) -> Result<Setback> {
+        if self.refusal_needs_rollback() {
+            self.delivery = Delivery::MaybeApplied;
+        }
+        let refusal = Obstacle::Refusal(busy.clone(), self.request.mode);
+        let setback = self.call.on_busy(refusal);
+        let keys = &self.request.keys;
+        self.call.missing_ttls.check(keys, &busy, Instant::now())?;
+        self.command.spec.on_busy(&busy);
+        self.command.sighting = busy.sighting.clone();
+        self.call.sightings.set(keys, busy.sighting.clone());
+        self.turn.report(Status::Refused(busy, Instant::now()));
+        self.check_deadlock()?;
+        Ok(setback)
+    }
+
+    /// Fails unless the call has time for another step of the server's cleanup. One that does not
+    /// wait has, because it could otherwise report a free lock as busy.
+    fn on_again(&mut self) -> Result<(), Failure> {
+        if self.notifications.is_some() {
+            self.delivery = Delivery::MaybeApplied;
+        }
+        self.call.check_cancelled()?;
+        if self.call.deadline.has_passed(Instant::now()) {
+            self.call.on_busy(Obstacle::Backlog);
+            return Err(self.call.give_up());
+        }
+        Ok(())
+    }
+
+    /// Returns an error only if retrying cannot help.
+    fn on_failure(&mut self, failure: Failure) -> Result<Setback> {
+        // A request that was never sent does not undo what an earlier one has left.
+        self.delivery = self.delivery.max(failure.delivery);
+        let setback = self.call.on_failure(failure)?;
+        // The threads that wait behind this one never contact the server, so they learn of an
+        // outage from us. Otherwise, each would begin to count it only when its turn came.
+        if let Some(outage) = self.call.seen.borrow().outage() {
+            self.turn.report(Status::Failing(outage.clone()));
+        }
+        Ok(setback)
+    }
+
+    pub(super) fn new(
+        client: &'a ClientInner,
+        request: &'a AcquireRequest,
+        spec: S,
+        call: &'a Call,
+        turn: &'a Turn,
+    ) -> Self {
+        let config = &client.backend.config;
+        let owner = Owner::generate(request.mode);
+        let waits = call.deadline.waits_for_holder();
+        let subscription = &client.backend.subscription;
+        // Register before the first attempt, because a notification can overtake its reply.
+        let notifications = waits.then(|| subscription.register(owner));
+        Self {
+            client,
+            request,
+            call,
+            turn,
+            cutoff: call.cutoff(),
+            command: Acquire {
+                keys: request.keys.clone(),
+                owner,
+                identity: client.identity(&request.options),
+                ttl: request.server_ttl(config.timeouts.io),
+                channel: waits.then(|| subscription.channel()),
+                wants_wake_push: false,
+                quarantine: config.quarantine(),
+                is_poll: false,
+                sighting: call
+                    .sightings
+                    .get(&request.keys)
+                    .or_else(|| turn.sighting()),
+                spec,
+            },
+            state: WaitState::new(call.deadline),
+            acquirer: client.backend.acquirer(waits),
+            begun: None,
+            notifications,
+            delivery: Delivery::NotApplied,
+            blocked_claim: BlockedClaim::Unused,
+            deadlock_edge: None,
+        }
+    }
+
+    /// Enters this thread into the process's wait-for graph, and fails if that closes a cycle.
+    fn check_deadlock(&mut self) -> Result<()> {
+        // A permit does not belong to a thread.
+        if self.deadlock_edge.is_some() || self.request.mode.is_semaphore() {
+            return Ok(());
+        }
+        self.deadlock_edge = Some(self.call.register_waiter(self.client, self.request)?);
+        Ok(())
+    }
+
+    /// Starts the budget for one attempt.
+    fn budget(&self) -> Budget {
+        let timeouts = self.client.backend.config.timeouts;
+        let max_round_trip = self.request.options.lease.max_round_trip();
+        timeouts
+            .budget_within(max_round_trip)
+            .capped_at(self.cutoff)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::{LockKind, Mode, MutexSpec};
+    use crate::raw::RawLock;
+    use crate::{Client, Wait};
+
+    /// Runs `test` on a waiter that has not contacted the server.
+    pub(super) fn with_waiter(wait: Wait, test: impl FnOnce(Waiter<'_, MutexSpec>)) -> Result<()> {
+        let client = Client::open("redis://127.0.0.1/")?;
+        let lock = RawLock::new(&client.inner, "a", LockKind::Mutex);
+        let request = lock.request(Mode::Exclusive)?;
+        let call = lock.start(&request, &wait);
+        let turn = Turn::unqueued();
+        let waiter = Waiter::new(&client.inner, &request, MutexSpec, &call, &turn);
+        test(waiter);
+        Ok(())
+    }
+}
