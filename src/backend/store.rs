@@ -127,6 +127,13 @@ pub(crate) trait Acquirer<S: AcquireSpec> {
     /// Makes the next attempt a blocked claim. Returns `false` if no connection is available.
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool;
 
+    /// Returns the pipeline that goes with the blocked claim that has been prepared, if this
+    /// deployment has one. Its cleanups are sent before the block, and its other requests run after
+    /// it.
+    fn claim_pipeline(&mut self) -> Option<&mut Pipeline> {
+        None
+    }
+
     /// Whether a refused attempt needs a rollback even if it has not joined the queue.
     fn refusal_needs_rollback(&self) -> bool;
 

@@ -1,6 +1,7 @@
 //! On a slow link, the head of the queue sends its claim in advance, behind a `BLPOP`.
 
 mod permits;
+mod sets;
 
 use std::marker::PhantomData;
 use std::sync::mpsc::{Sender, channel};

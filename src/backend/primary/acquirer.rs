@@ -21,9 +21,16 @@ pub(crate) struct PrimaryAcquirer<'a, S: AcquireSpec> {
     /// How far a pipeline has taken the next attempt.
     progress: Progress<'a, AcquireReply<S::Reply>>,
     /// Set if the next attempt is a blocked claim.
-    blocking: Option<Box<(Arc<Node>, BlockingConnection)>>,
+    blocking: Option<Box<Claim>>,
     /// Set if too few replicas have acknowledged the last attempt's grant.
     shortfall: Option<Shortfall>,
+}
+
+/// A blocked claim that has yet to be sent.
+struct Claim {
+    node: Arc<Node>,
+    connection: BlockingConnection,
+    pipeline: Pipeline,
 }
 
 impl<'a, S: AcquireSpec> PrimaryAcquirer<'a, S> {
@@ -57,14 +64,14 @@ impl<'a, S: AcquireSpec> PrimaryAcquirer<'a, S> {
         replicas.is_some_and(|replicas| replicas.is_in_doubt())
     }
 
-    fn connect_for_blocking(
-        &self,
-        keys: &Keys,
-        budget: Budget,
-    ) -> Option<(Arc<Node>, BlockingConnection)> {
+    fn connect_for_blocking(&self, keys: &Keys, budget: Budget) -> Option<Claim> {
         let node = self.primaries.recent_primary(keys, budget)?;
         let connection = node.blocking.try_get(budget)?.open(budget)?;
-        Some((node, connection))
+        Some(Claim {
+            node,
+            connection,
+            pipeline: Pipeline::eager(),
+        })
     }
 }
 
@@ -112,9 +119,14 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
     ) -> Result<AcquireReply<S::Reply>, Failure> {
         let hold = leave_to_waiter(&mut self.shortfall);
         if let Some(blocking) = self.blocking.take() {
-            let (node, connection) = *blocking;
+            let Claim {
+                node,
+                connection,
+                mut pipeline,
+            } = *blocking;
             let judge = Judge::new(self.primaries, &node);
-            match connection.claim(acquire, &acquire.wake_key(), || true, budget) {
+            let outbox = &mut pipeline.outbox;
+            match connection.claim(acquire, &acquire.wake_key(), || true, outbox, budget) {
                 // The ordinary path deals with a missing script or a redirect.
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
                 result => return judge.accept_command(acquire, result?, hold),
@@ -133,6 +145,10 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool {
         self.blocking = self.connect_for_blocking(keys, budget).map(Box::new);
         self.blocking.is_some()
+    }
+
+    fn claim_pipeline(&mut self) -> Option<&mut Pipeline> {
+        self.blocking.as_mut().map(|claim| &mut claim.pipeline)
     }
 
     fn refusal_needs_rollback(&self) -> bool {

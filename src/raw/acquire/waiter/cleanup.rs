@@ -65,14 +65,18 @@ impl<S: AcquireSpec> Waiter<'_, S> {
 
     pub(super) fn roll_back(&self) {
         if let Some(leftover) = self.leftover() {
-            let pipeline = Pipeline::new(1);
-            drop(Rollbacks::begin(
+            let leftovers = vec![leftover];
+            let mut pipeline = Pipeline::new(1);
+            let rollbacks = Rollbacks::begin(
                 self.client,
                 self.call,
-                vec![leftover],
+                leftovers,
                 self.cutoff,
-                pipeline,
-            ));
+                &mut pipeline,
+            );
+            // This sends the rollback, and then waits for its reply.
+            drop(pipeline);
+            drop(rollbacks);
         }
     }
 

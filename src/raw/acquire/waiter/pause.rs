@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::Waiter;
+use crate::backend::pipeline::Pipeline;
 use crate::backend::{Budget, Failure, Wakeup};
 use crate::error::Result;
 use crate::protocol::{AcquireSpec, Busy, Mode, Occupant};
@@ -17,7 +18,7 @@ impl<S: AcquireSpec> Waiter<'_, S> {
     pub(super) fn wait(
         &mut self,
         setback: Setback,
-        before_retry: impl FnOnce(),
+        mut before_retry: impl FnMut(Option<&mut Pipeline>),
     ) -> Result<(), Failure> {
         // Redlock's nodes can split their votes so that nobody wins. A caller that does not wait
         // then tries again a few times, because all contenders would otherwise report a free lock
@@ -26,7 +27,7 @@ impl<S: AcquireSpec> Waiter<'_, S> {
             && !self.call.deadline.has_passed(Instant::now())
             && self.can_retry_at(Instant::now() + pause)
         {
-            before_retry();
+            before_retry(None);
             self.recv(Instant::now() + pause)?;
             return Ok(());
         }
@@ -35,7 +36,14 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         let action = self.state.on(setback, give_up_at, Instant::now());
         if action != Action::GiveUp {
             call.check_cancelled()?;
-            before_retry();
+            let is_next = self.refusal().as_ref().is_some_and(awaits_only_a_release);
+            if is_next && matches!(action, Action::Pause(_)) {
+                self.prepare_to_block();
+            }
+            // A claim's pipeline takes the cleanups itself, ahead of the block.
+            if self.acquirer.claim_pipeline().is_none() {
+                before_retry(None);
+            }
         }
         let delay = match action {
             Action::Pause(delay) => delay,
@@ -55,6 +63,9 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         self.command.is_poll = matches!(wakeup, None | Some(Wakeup::Resubscribed));
         if call.deadline.has_passed(Instant::now()) {
             return Err(call.give_up());
+        }
+        if let Some(pipeline) = self.acquirer.claim_pipeline() {
+            before_retry(Some(pipeline));
         }
         Ok(())
     }
@@ -78,13 +89,12 @@ impl<S: AcquireSpec> Waiter<'_, S> {
     /// `Next` says that this waiter is next in line, while somebody else still holds
     /// the lock. An ordinary attempt would be refused, so it goes back to sleep if it cannot block.
     fn sleep(&mut self, delay: Duration) -> Result<Option<Wakeup>> {
+        if self.blocked_claim == BlockedClaim::Ready {
+            return Ok(Some(Wakeup::Next));
+        }
         let is_subscribed = self.client.backend.is_subscribed(&self.request.keys);
         let until = Instant::now() + self.shorten(delay, is_subscribed);
-        let mut wakeup = if self.refusal().as_ref().is_some_and(awaits_only_a_release) {
-            Some(Wakeup::Next)
-        } else {
-            self.recv(until)?
-        };
+        let mut wakeup = self.recv(until)?;
         while wakeup == Some(Wakeup::Next) && !self.prepare_to_block() {
             wakeup = self.recv(until)?;
         }
