@@ -90,6 +90,29 @@ fn shards_share_that_round_trip() -> TestResult {
     Ok(())
 }
 
+#[test]
+fn releases_share_one_wait_for_the_slot_map() -> TestResult {
+    const IO_TIMEOUT: Duration = secs(2);
+    let cluster = ClusterFixture::start(1, 0);
+    let client = cluster
+        .builder()
+        .ttl(secs(600))
+        .io_timeout(IO_TIMEOUT)
+        .build()?;
+    let guard = client.multi_mutex(names()).lock()?;
+    // After such a pause, a release first asks who serves its slot.
+    thread::sleep(ms(1100));
+    let questions = cluster.nodes[0]
+        .proxy
+        .always(named("CLUSTER"), WithholdReply);
+    let (elapsed, result) = timed(|| guard.unlock());
+    result?;
+    assert!(questions.hits() > 0);
+    assert_within(elapsed, IO_TIMEOUT, "the release");
+    assert_eq!(entries(&client), 0);
+    Ok(())
+}
+
 /// Returns a set whose slot has moved from node 0 to node 1 since its client last used it.
 fn moved_set(cluster: &ClusterFixture, client: &Client) -> Result<MultiMutex> {
     let tag = cluster.name_on("tag", 0);

@@ -88,8 +88,9 @@ pub(in crate::raw) fn send_all(
     cutoff: Option<Instant>,
 ) -> Result<()> {
     depart_together(&mut releases);
+    let began_at = Instant::now();
     let begun = begin_all(releases, |release, pipeline| {
-        release.begin(cutoff, pipeline)
+        release.begin(began_at, cutoff, pipeline)
     });
     worst(begun.into_iter().map(BegunRelease::finish))
 }
@@ -144,13 +145,20 @@ impl<'a> PendingRelease<'a> {
         send_all(vec![self], cutoff)
     }
 
-    fn begin(mut self, cutoff: Option<Instant>, pipeline: &mut Pipeline) -> BegunRelease<'a> {
+    /// All releases that have the same `began_at` share the time of one budget.
+    fn begin(
+        mut self,
+        began_at: Instant,
+        cutoff: Option<Instant>,
+        pipeline: &mut Pipeline,
+    ) -> BegunRelease<'a> {
         self.departure.cap_at(cutoff);
         let backend = &self.guard.client.backend;
         let (budget, script) = if self.guard.client.context.is_forked() {
             (backend.budget(), Script::Forked)
         } else {
-            let budget = self.budget(cutoff);
+            let deadline = began_at + backend.config.timeouts.total();
+            let budget = self.budget(cutoff).capped_at(deadline);
             (budget, self.begin_script(budget, pipeline))
         };
         BegunRelease {
