@@ -41,8 +41,9 @@ const MAX_LOCKS: usize = 64;
 ///
 /// # Fairness
 ///
-/// Each mutex has a FIFO queue, so later callers do not overtake a waiting one. There are
-/// [exceptions](crate::guide::limits#fairness), and [`lock_any`](Self::lock_any) has its own rules.
+/// Each mutex has a FIFO queue, with the usual [exceptions](crate::guide::limits#fairness). A caller
+/// waits in one queue at a time, so a later one can get the rest of its set first. Under contention,
+/// the sets whose names sort first wait longest. [`lock_any`](Self::lock_any) has its own rules.
 ///
 /// # Examples
 ///

@@ -28,7 +28,7 @@ fn waiting_for_an_enclosing_run_is_a_deadlock(cli: Cli) {
 
 #[rstest]
 fn enclosing_reader_is_found_among_many(cli: Cli) {
-    // Their leases outlast that of the enclosing run, so a summary of the lock leaves it out.
+    // Their leases outlast that of the enclosing run, so a summary of the lock omits it.
     let lock = cli.rw_lock().with_ttl(secs(3600));
     let read = || thread::scope(|scope| scope.spawn(|| mem::forget(lock.read().unwrap())).join());
     for _ in 0..20 {

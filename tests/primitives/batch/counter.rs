@@ -120,7 +120,7 @@ fn of_an_interrupted_run_does_not_change_the_order_of_the_next() -> TestResult {
     Ok(())
 }
 
-/// A host asks for the item's lock once, to see whether the run is over. It would ask again if it
+/// A host asks for the item's lock once, to see whether the run has ended. It would ask again if it
 /// had to poll its way to the item, which it does only after a pause.
 #[test]
 fn of_a_finished_run_does_not_delay_the_next() -> TestResult {
