@@ -147,6 +147,12 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
         self.blocking.is_some()
     }
 
+    fn is_connected_for_blocking(&self, keys: &Keys, budget: Budget) -> bool {
+        let node = self.primaries.cached_primary(keys);
+        let connection = node.and_then(|node| node.blocking.try_get(budget));
+        connection.is_some_and(|mut connection| connection.is_ready())
+    }
+
     fn claim_pipeline(&mut self) -> Option<&mut Pipeline> {
         self.blocking.as_mut().map(|claim| &mut claim.pipeline)
     }

@@ -104,6 +104,27 @@ fn rollback_ahead_of_the_block_is_retried_after_a_fault(
 }
 
 #[test]
+fn later_mutexes_are_freed_while_the_blocking_connection_is_tested() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = subscribed_client(&redis)?;
+    let holder = hold_job(&redis);
+    // A connection that has been idle for a second is pinged first.
+    thread::sleep(ms(1100));
+    let attempts = AtomicUsize::new(0);
+    let follows_the_attempts = move |request: &Request| {
+        let earlier = attempts.fetch_add(is_acquire(request).into(), Ordering::SeqCst);
+        earlier >= SET.len() && request.name() == "PING"
+    };
+    let ping = redis.proxy.once(follows_the_attempts, WithholdReply);
+    let caller = spawn_lock(&client, &SET, Wait::default());
+    assert!(ping.wait_hit(TIMEOUT));
+    wait_until_unlocked(&redis.direct_client(), &LATER);
+    ping.remove();
+    holder.unlock()?;
+    finish(caller)
+}
+
+#[test]
 fn later_mutexes_are_freed_again_if_the_block_times_out() -> TestResult {
     let redis = ProxiedServer::start();
     let holder = hold_job(&redis);

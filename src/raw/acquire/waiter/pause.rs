@@ -36,12 +36,15 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         let action = self.state.on(setback, give_up_at, Instant::now());
         if action != Action::GiveUp {
             call.check_cancelled()?;
-            let is_next = self.refusal().as_ref().is_some_and(awaits_only_a_release);
-            if is_next && matches!(action, Action::Pause(_)) {
-                self.prepare_to_block();
-            }
-            // A claim's pipeline takes the cleanups itself, ahead of the block.
-            if self.acquirer.claim_pipeline().is_none() {
+            // The cleanups may wait for a claim's pipeline only if that is about to be sent.
+            let blocks_at_once = matches!(action, Action::Pause(_))
+                && self.is_next()
+                && self.blocked_claim == BlockedClaim::Announced
+                && self
+                    .acquirer
+                    .is_connected_for_blocking(&self.request.keys, self.budget())
+                && self.prepare_to_block();
+            if !blocks_at_once {
                 before_retry(None);
             }
         }
@@ -84,6 +87,10 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         self.call.seen.borrow().refusal().cloned()
     }
 
+    fn is_next(&self) -> bool {
+        self.refusal().as_ref().is_some_and(awaits_only_a_release)
+    }
+
     /// Sleeps for at most `delay`. Returns `Next` only after preparing a blocked claim.
     ///
     /// `Next` says that this waiter is next in line, while somebody else still holds
@@ -94,7 +101,11 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         }
         let is_subscribed = self.client.backend.is_subscribed(&self.request.keys);
         let until = Instant::now() + self.shorten(delay, is_subscribed);
-        let mut wakeup = self.recv(until)?;
+        let mut wakeup = if self.is_next() {
+            Some(Wakeup::Next)
+        } else {
+            self.recv(until)?
+        };
         while wakeup == Some(Wakeup::Next) && !self.prepare_to_block() {
             wakeup = self.recv(until)?;
         }
