@@ -56,7 +56,7 @@ impl CounterKeys {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Demand {
     pub(crate) wanted: usize,
-    pub(crate) block_len: usize,
+    pub(crate) chunk_len: usize,
     pub(crate) first_open: usize,
     pub(crate) known_position: usize,
     pub(crate) known_version: u64,
@@ -74,7 +74,7 @@ pub(crate) struct Portion {
     /// The items to attempt, in order.
     pub(crate) items: Vec<usize>,
     /// The items to read. It ends at the counter's position.
-    pub(crate) block: Range<usize>,
+    pub(crate) chunk: Range<usize>,
     /// The items that other hosts have reported as completed since the `known_version`.
     pub(crate) completed: Vec<usize>,
     /// The item that the counter has handed out last, to any host.
@@ -90,7 +90,7 @@ impl FromRedisValue for Portion {
             version,
             has_moved,
             items,
-            block: start.min(end)..end,
+            chunk: start.min(end)..end,
             completed: completed.collect(),
             latest,
         })
@@ -117,7 +117,7 @@ impl Command for Take {
             .with_keys(&[&keys.counter, &keys.queue])
             .arg(keys.len)
             .arg(demand.wanted)
-            .arg(demand.block_len)
+            .arg(demand.chunk_len)
             .arg(demand.first_open)
             .arg(demand.known_position)
             .arg(demand.known_version)

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::supply::BLOCK_LEN;
 use crate::admin::PIPELINE_DEPTH;
 use crate::backend::pipeline::{PendingReply, Pipeline};
 use crate::backend::{Backend, Budget};
@@ -15,6 +14,8 @@ use crate::protocol::{
 };
 use crate::wait::{CancellationToken, Wait};
 
+/// How many items a host reads at once. Colliding on so few costs less than sharing them.
+pub(super) const CHUNK_LEN: usize = PIPELINE_DEPTH;
 /// How many plain commands share a round trip.
 pub(super) const POLL_DEPTH: usize = 4 * PIPELINE_DEPTH;
 
@@ -65,21 +66,21 @@ impl<'a> Reader<'a> {
         self.wait.cancellation = stop;
     }
 
-    /// Fails unless the nodes of the first block reply, because later requests wait out any outage.
+    /// Fails unless the nodes of the first chunk reply, because later requests wait out any outage.
     ///
     /// A short batch does that with its first read. That of a long one covers too few items to reach
     /// every shard of a cluster.
     pub(super) fn make_contact(&mut self) -> Result<()> {
-        if self.jobs.len() > BLOCK_LEN {
-            let block: Vec<usize> = (0..BLOCK_LEN).collect();
-            self.in_chunks(&block, POLL_DEPTH, Self::check_once)?;
+        if self.jobs.len() > CHUNK_LEN {
+            let chunk: Vec<usize> = (0..CHUNK_LEN).collect();
+            self.in_pipelines(&chunk, POLL_DEPTH, Self::check_once)?;
         }
         Ok(())
     }
 
     /// Fetches all that Redis has for each of the items, with a script for each.
     pub(super) fn read(&mut self, indexes: &[usize]) -> Result<Vec<(usize, Stored)>> {
-        self.in_chunks(indexes, PIPELINE_DEPTH, Self::read_once)
+        self.in_pipelines(indexes, PIPELINE_DEPTH, Self::read_once)
     }
 
     /// Finds out which of the items have completed and, `with_locks`, which others are available.
@@ -88,11 +89,11 @@ impl<'a> Reader<'a> {
         indexes: &[usize],
         with_locks: bool,
     ) -> Result<Vec<(usize, Polled)>> {
-        let mut items = self.in_chunks(indexes, POLL_DEPTH, Self::poll_completions)?;
+        let mut items = self.in_pipelines(indexes, POLL_DEPTH, Self::poll_completions)?;
         if with_locks {
             let unfinished = items.extract_if(.., |(_, polled)| *polled == Polled::Unfinished);
             let unfinished: Vec<usize> = unfinished.map(|(index, _)| index).collect();
-            items.extend(self.in_chunks(&unfinished, POLL_DEPTH, Self::poll_locks)?);
+            items.extend(self.in_pipelines(&unfinished, POLL_DEPTH, Self::poll_locks)?);
         }
         Ok(items)
     }
@@ -101,7 +102,7 @@ impl<'a> Reader<'a> {
     pub(super) fn find_unfinished(&mut self) -> Result<Vec<usize>> {
         let all: Vec<usize> = (0..self.jobs.len()).collect();
         let items = self
-            .in_chunks(&all, POLL_DEPTH, Self::check_once)?
+            .in_pipelines(&all, POLL_DEPTH, Self::check_once)?
             .into_iter();
         let unfinished = items.filter(|&(_, has_completed)| !has_completed);
         Ok(unfinished.map(|(index, _)| index).collect())
@@ -122,18 +123,18 @@ impl<'a> Reader<'a> {
     }
 
     /// Calls `request` with up to `depth` items at a time, and retries during an outage.
-    fn in_chunks<T>(
+    fn in_pipelines<T>(
         &mut self,
         indexes: &[usize],
         depth: usize,
         request: impl Fn(&Self, &[usize], Budget) -> Result<Vec<T>>,
     ) -> Result<Vec<(usize, T)>> {
         let mut items = Vec::with_capacity(indexes.len());
-        for chunk in indexes.chunks(depth) {
-            // Unlike `RawLock::retry`, this notices a cancellation between two chunks.
-            let attempt = |budget| request(self, chunk, budget).map(Some);
-            let results = self.jobs[chunk[0]].raw.poll(&self.wait, attempt)?;
-            items.extend(chunk.iter().copied().zip(results));
+        for pipelined in indexes.chunks(depth) {
+            // Unlike `RawLock::retry`, this notices a cancellation between two pipelines.
+            let attempt = |budget| request(self, pipelined, budget).map(Some);
+            let results = self.jobs[pipelined[0]].raw.poll(&self.wait, attempt)?;
+            items.extend(pipelined.iter().copied().zip(results));
             // The server has replied, so its address is right, and it is worth waiting for.
             self.wait = Wait {
                 cancellation: self.wait.cancellation.take(),

@@ -1,7 +1,7 @@
 //! Decides which item a host attempts next.
 //!
 //! Hosts that walk one list in one order collide on every item, so they share a counter in Redis.
-//! It gives each block of the list to one host, which reads the block, and adds the unfinished
+//! It gives each chunk of the list to one host, which reads the chunk, and adds the unfinished
 //! items to a queue beside the counter. Every host takes its items from that queue, which puts
 //! those that have failed before last. The same calls tell each host what the others have completed,
 //! which saves most of its polls. It hears only of what they report after it has joined, so nothing
@@ -20,12 +20,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 
-use super::reader::{POLL_DEPTH, Polled};
-use crate::admin::PIPELINE_DEPTH;
+use super::reader::{CHUNK_LEN, POLL_DEPTH, Polled};
 use crate::protocol::{Demand, LastFailure, Portion};
 
-/// How many items a host reads at once. Colliding on so few costs less than sharing them.
-pub(super) const BLOCK_LEN: usize = PIPELINE_DEPTH;
 /// The most items that one call to the counter takes or adds, which keeps its script short.
 const MAX_TAKE: usize = 1000;
 /// How often a host may restart the counter, or fail to use it. If every item fails, each host has
@@ -79,18 +76,18 @@ pub(super) struct Supply {
 impl Supply {
     pub(super) fn new(len: usize, threads: usize) -> Self {
         // Every host reads this much by itself, so that the first one has items to start with.
-        let (source, first_block) = if len > BLOCK_LEN {
-            (Source::Joining, threads.min(BLOCK_LEN))
+        let (source, first_chunk) = if len > CHUNK_LEN {
+            (Source::Joining, threads.min(CHUNK_LEN))
         } else {
             (Source::Own, len)
         };
         Self {
             source,
-            unread: (0..first_block).collect(),
+            unread: (0..first_chunk).collect(),
             found: BTreeSet::new(),
             taken: VecDeque::new(),
             news: Vec::new(),
-            position: first_block,
+            position: first_chunk,
             version: 0,
             restarts: 0,
             wanted: 0,
@@ -140,10 +137,10 @@ impl Supply {
     /// Returns the next step toward `wanted` more of the `open` items, if it takes one.
     pub(super) fn refill(&mut self, wanted: usize, open: &BTreeSet<usize>) -> Option<Refill> {
         while self.needs_read() {
-            let block = self.unread.drain(..self.unread.len().min(BLOCK_LEN));
-            let block: Vec<usize> = block.filter(|index| open.contains(index)).collect();
-            if !block.is_empty() {
-                return Some(Refill::Read(block));
+            let chunk = self.unread.drain(..self.unread.len().min(CHUNK_LEN));
+            let chunk: Vec<usize> = chunk.filter(|index| open.contains(index)).collect();
+            if !chunk.is_empty() {
+                return Some(Refill::Read(chunk));
             }
         }
         let Some(&first_open) = open.first() else {
@@ -170,7 +167,7 @@ impl Supply {
         self.wanted = wanted.min(MAX_TAKE);
         Some(Refill::Take(Demand {
             wanted: self.wanted,
-            block_len: self.wanted.max(BLOCK_LEN),
+            chunk_len: self.wanted.max(CHUNK_LEN),
             first_open,
             known_position: self.position,
             known_version: self.version,
@@ -212,13 +209,13 @@ impl Supply {
             (_, has_moved) => self.has_company |= has_moved,
         }
         self.found.clear();
-        self.position = portion.block.end;
-        if portion.items.len() < self.wanted && portion.block.is_empty() {
+        self.position = portion.chunk.end;
+        if portion.items.len() < self.wanted && portion.chunk.is_empty() {
             self.source = Source::Own;
         } else {
             self.source = Source::Counter;
         }
-        self.unread.extend(open.range(portion.block));
+        self.unread.extend(open.range(portion.chunk));
         self.taken.extend(portion.items);
     }
 
@@ -249,7 +246,7 @@ impl Supply {
 
     /// Handles a poll by a host that does not use the counter. The `available` items are in order.
     pub(super) fn on_poll(&mut self, available: Vec<usize>) {
-        if available.len() <= BLOCK_LEN || self.restarts >= MAX_RESTARTS {
+        if available.len() <= CHUNK_LEN || self.restarts >= MAX_RESTARTS {
             self.go_through(available);
             return;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// Several blocks of the counter.
+/// Several chunks of the counter.
 const LEN: usize = 320;
 
 fn counter_keys(connection: &mut Connection) -> Vec<String> {

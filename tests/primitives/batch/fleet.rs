@@ -29,7 +29,7 @@ fn run_fleet(builder: impl Fn() -> ClientBuilder + Sync, work: impl Fn(usize) + 
 
 /// Runs the batch on all hosts. Without the counter, each would run a script for each item.
 fn run_shared(server: &ProxiedServer, unfinished: usize) -> Calls {
-    // The hosts may collide on the last block, and on the quick items that they take in advance.
+    // The hosts may collide on the last chunk, and on the quick items that they take in advance.
     // Until then, each has one acquire under way, and repeats a few if the start is a close race.
     let work = |begun| {
         if begun <= unfinished / 2 {
@@ -90,7 +90,7 @@ fn late_host_continues_where_the_fleet_is() -> TestResult {
         late_host.join().unwrap()
     })?;
     calls.assert_once_each([0].into_iter().chain(0..2 * LEN));
-    // Each host may have read a block by then. A restart would read the earlier ones too.
+    // Each host may have read a chunk by then. A restart would read the earlier ones too.
     assert!(*reads.wait() < 3 * 128, "{reads:?} reads");
     // The first host has taken the next item in advance, and a restart would hand it out again.
     assert!(late_calls.in_order()[0] > LONG_ITEM + 1);

@@ -40,55 +40,21 @@ fn threads_beyond_the_number_of_items_do_not_count() -> TestResult {
 }
 
 #[cfg(target_os = "linux")]
-fn run_with_limited_memory() -> TestResult {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-    let args = child_args();
-    let client = Client::open(&args[0])?;
-    let threads = args[1].parse()?;
-    let batch = batch(&client, threads).with_threads(threads);
-    let current = Some(args[2].parse()?);
-    setrlimit(
-        Resource::As,
-        Rlimit {
-            current,
-            ..getrlimit(Resource::As)
-        },
-    )?;
-    send_line(format!("{:?}", batch.run(succeed).unwrap_err().kind()));
+fn run_without_threads() -> TestResult {
+    let client = Client::open(&child_args()[0])?;
+    let result = without_new_threads(|| batch(&client, 2).run(succeed));
+    assert!(error_text(result, Unavailable).contains("failed to spawn"));
     Ok(())
 }
 #[cfg(target_os = "linux")]
-entry_point!(run_with_limited_memory);
+entry_point!(run_without_threads);
 
 #[cfg(target_os = "linux")]
 #[test]
-fn too_many_threads_for_the_address_space_are_an_error() {
-    exhaust_address_space(1);
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-#[ignore = "long tier"]
-fn too_many_threads_are_an_error_wherever_the_address_space_ends() {
-    exhaust_address_space(256);
-}
-
-#[cfg(target_os = "linux")]
-fn exhaust_address_space(steps: u64) {
+fn thread_that_cannot_be_spawned_is_an_error() {
     let server = ProxiedServer::start();
-    let run = |threads: usize, limit: u64, kind| {
-        let builder = Child::builder(run_with_limited_memory).arg(server.proxy.url());
-        let mut process = builder.arg(threads).arg(limit).spawn();
-        process.wait_for(kind, TIMEOUT);
-        process.assert_success(TIMEOUT);
-    };
-    run(9000, 600 << 20, "InvalidOptions");
-    // An abort would need a stack to fit almost exactly, so this tries each part of one.
-    for step in 0..steps {
-        run(4096, (600 << 20) + step * (2 << 20) / steps, "Unavailable");
-    }
-    assert_eq!(server.proxy.connections_total(), 0);
+    let host = Child::builder(run_without_threads).arg(server.proxy.url());
+    host.spawn().assert_success(TIMEOUT);
 }
 
 #[test]

@@ -11,8 +11,8 @@ mod tests;
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
-use super::reader::{POLL_DEPTH, Polled, Stored};
-use super::supply::{BLOCK_LEN, Refill, Supply};
+use super::reader::{CHUNK_LEN, POLL_DEPTH, Polled, Stored};
+use super::supply::{Refill, Supply};
 use crate::protocol::{Demand, Portion};
 use crate::timing::LONG_WAIT;
 use crate::wait::Outages;
@@ -222,7 +222,7 @@ impl Scheduler {
         if self.runs > 0 {
             let mean = self.time_at_work.div_f64(self.runs as f64);
             let per_thread = RESERVE.div_duration_f64(mean);
-            reserve = ((per_thread * self.threads as f64) as usize).min(BLOCK_LEN);
+            reserve = ((per_thread * self.threads as f64) as usize).min(CHUNK_LEN);
         }
         if !self.supply.has_company() {
             reserve = reserve.max(2 * self.threads);
@@ -267,7 +267,7 @@ impl Scheduler {
         pause.clamp(min, max)
     }
 
-    /// Takes the open items that other hosts have reached, and then one block of the rest.
+    /// Takes the open items that other hosts have reached, and then one chunk of the rest.
     ///
     /// Without the latter, the progress would stand still during a long item.
     fn next_step_of_poll(&mut self) -> Action {
@@ -282,7 +282,7 @@ impl Scheduler {
         });
         let rest = self.open.range(poll.cursor..).copied();
         let reached = rest.clone().take_while(|&index| index < self.frontier);
-        let len = reached.take(POLL_DEPTH).count().max(BLOCK_LEN);
+        let len = reached.take(POLL_DEPTH).count().max(CHUNK_LEN);
         Action::Poll {
             indexes: rest.take(len).collect(),
             with_locks,
@@ -356,7 +356,7 @@ impl Scheduler {
         let mut rest = self.open.range(poll.cursor..).peekable();
         let is_behind = poll.cursor < self.frontier || has_mostly_completed;
         let has_seen_enough = if poll.with_locks {
-            poll.available.len() > BLOCK_LEN
+            poll.available.len() > CHUNK_LEN
         } else {
             !is_behind
         };

@@ -89,7 +89,7 @@ fn take(scheduler: &mut Scheduler, has_moved: bool, items: Range<usize>) -> Dema
         version: demand.known_version + 1,
         has_moved,
         items: items.collect(),
-        block: 0..0,
+        chunk: 0..0,
         completed: Vec::new(),
         latest: LATEST,
     };
@@ -163,10 +163,10 @@ fn failing_counter_is_called_only_a_few_times() {
             scheduler.on_read(items.collect(), at(0));
         }
         scheduler.record_progress(at(now));
-        poll(&mut scheduler, now, 0..BLOCK_LEN, |_| Available);
-        poll(&mut scheduler, now, BLOCK_LEN..2 * BLOCK_LEN, |_| Available);
+        poll(&mut scheduler, now, 0..CHUNK_LEN, |_| Available);
+        poll(&mut scheduler, now, CHUNK_LEN..2 * CHUNK_LEN, |_| Available);
     }
-    assert_eq!(scheduler.next(at(0)), Read((0..BLOCK_LEN).collect()));
+    assert_eq!(scheduler.next(at(0)), Read((0..CHUNK_LEN).collect()));
 }
 
 #[test]
@@ -345,16 +345,16 @@ fn poll_looks_further_ahead_while_it_finds_mostly_completions() {
     let mut scheduler = join(1000);
     take(&mut scheduler, true, 0..2);
     while let Attempt(..) = scheduler.next(at(0)) {}
-    let second = 2 + BLOCK_LEN;
+    let second = 2 + CHUNK_LEN;
     poll(&mut scheduler, 500, 2..second, |_| Completed);
     let half = |index| [Unfinished, Completed][index % 2];
-    poll(&mut scheduler, 500, second..second + BLOCK_LEN, half);
+    poll(&mut scheduler, 500, second..second + CHUNK_LEN, half);
     assert_eq!(scheduler.next(at(500)), Wait(Some(at(1140))));
 }
 
 #[test]
 fn host_of_a_fleet_takes_only_quick_items_in_advance() {
-    for (millis, expected) in [(1000, 2), (10, 2 + 10), (0, 2 + BLOCK_LEN)] {
+    for (millis, expected) in [(1000, 2), (10, 2 + 10), (0, 2 + CHUNK_LEN)] {
         let mut scheduler = join(1000);
         scheduler.on_run(Duration::from_millis(millis));
         assert_eq!(take(&mut scheduler, true, 0..0).wanted, expected);
@@ -363,7 +363,7 @@ fn host_of_a_fleet_takes_only_quick_items_in_advance() {
 
 #[test]
 fn host_that_cannot_use_the_counter_starts_at_once_and_failures_still_go_last() {
-    let mut scheduler = Scheduler::new(BLOCK_LEN + 3, 2, Vec::new(), None, at(0));
+    let mut scheduler = Scheduler::new(CHUNK_LEN + 3, 2, Vec::new(), None, at(0));
     assert_eq!(scheduler.next(at(0)), Read(vec![0, 1]));
     let failure = Stored::Available(Some(Duration::ZERO));
     scheduler.on_read(vec![(0, failure), (1, NEW)], at(0));
@@ -371,7 +371,7 @@ fn host_that_cannot_use_the_counter_starts_at_once_and_failures_still_go_last() 
     scheduler.on_take(None, at(0));
     assert_eq!(next_item(&mut scheduler, 0), 1);
 
-    let last = BLOCK_LEN + 2;
+    let last = CHUNK_LEN + 2;
     assert_eq!(scheduler.next(at(0)), Read((2..last).collect()));
     let items = (2..last).map(|index| (index, Stored::Completed));
     scheduler.on_read(items.collect(), at(0));
@@ -386,14 +386,14 @@ fn counter_that_never_gives_an_item_is_restarted_only_a_few_times() {
     let mut scheduler = join(1000);
     take(&mut scheduler, true, 0..0);
     for now in [10_000, 20_000, 30_000, 40_000] {
-        poll(&mut scheduler, now, 0..BLOCK_LEN, |_| Available);
-        poll(&mut scheduler, now, BLOCK_LEN..2 * BLOCK_LEN, |_| Available);
+        poll(&mut scheduler, now, 0..CHUNK_LEN, |_| Available);
+        poll(&mut scheduler, now, CHUNK_LEN..2 * CHUNK_LEN, |_| Available);
         if now < 40_000 {
             assert!(take(&mut scheduler, false, 0..0).restarts);
             scheduler.record_progress(at(now));
         }
     }
-    assert_eq!(scheduler.next(at(40_000)), Read((0..BLOCK_LEN).collect()));
+    assert_eq!(scheduler.next(at(40_000)), Read((0..CHUNK_LEN).collect()));
 }
 
 #[test]

@@ -13,7 +13,7 @@
 local counter, queue = KEYS[1], KEYS[2]
 local len = tonumber(ARGV[1])
 local wanted = tonumber(ARGV[2])
-local block_len = tonumber(ARGV[3])
+local chunk_len = tonumber(ARGV[3])
 local first_open = tonumber(ARGV[4]) -- the caller has no use for the items before this one
 local known_position = tonumber(ARGV[5])
 local known_version = tonumber(ARGV[6])
@@ -62,17 +62,17 @@ for _, item in ipairs(items) do
   redis.call('ZREM', queue, item)
   latest = item
 end
-local block_start = position
+local chunk_start = position
 if #items < wanted then
-  position = math.min(position + block_len, len)
+  position = math.min(position + chunk_len, len)
 end
 
 local has_reported = #ARGV >= FIRST_FOUND or own_news ~= ''
-if restarts or has_reported or #items > 0 or position > block_start then
+if restarts or has_reported or #items > 0 or position > chunk_start then
   version = version + 1
   redis.call('HSET', counter, 'position', format_integer(position), 'latest', latest,
     'version', format_integer(version), format_integer(version % RING_LEN), own_news)
   redis.call('PEXPIRE', counter, RETENTION_MS)
   redis.call('PEXPIRE', queue, RETENTION_MS)
 end
-return {version, has_moved, items, block_start, position, table.concat(news, ' '), latest}
+return {version, has_moved, items, chunk_start, position, table.concat(news, ' '), latest}
