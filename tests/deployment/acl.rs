@@ -1,5 +1,7 @@
 //! The ACL permissions that the guide lists are both sufficient and necessary.
 
+use leasehold::__private::summarize;
+use leasehold::inspect::LockKind;
 use rstest::rstest;
 use test_support::prelude::*;
 
@@ -78,6 +80,33 @@ fn documented_permissions_are_sufficient() -> TestResult {
         assert_eq!(client.metrics().renewal_failures, 0);
         Ok(guard.unlock()?)
     })
+}
+
+#[test]
+fn only_the_inspection_of_a_crowd_needs_the_commands_that_count() -> TestResult {
+    let (server, url) = start("");
+    let semaphore = client(&url).semaphore("job", 100);
+    let _permits: Vec<_> = (0..100).map(|_| semaphore.acquire().unwrap()).collect();
+    let enqueue = "local now = redis.call('TIME')[1]
+        for i = 1, 1500 do
+          redis.call('ZADD', KEYS[1], i, '1/100:' .. i)
+          redis.call('HSET', KEYS[2], '1/100:' .. i, 'polled=' .. now + 3600 .. '000 channel=c')
+        end";
+    let keys = ["queue", "waiters"].map(|key| format!("{{billing:job}}:lh:sem:{key}"));
+    redis::Script::new(enqueue)
+        .key(&keys)
+        .invoke::<()>(&mut server.connection())?;
+    let summarize = || summarize(&client(&url), "job", LockKind::Semaphore);
+
+    assert_fails(semaphore.try_acquire_for(ms(100)), ErrorKind::TimedOut);
+    assert_fails(semaphore.inspect(), ErrorKind::Unsupported);
+    assert_fails(summarize(), ErrorKind::Unsupported);
+
+    let mut rules = GUIDE.lines().filter(|line| line.starts_with("ACL SETUSER"));
+    server.query::<()>(rules.nth(1).unwrap());
+    assert_eq!(semaphore.inspect()?.waiter_count, 1500);
+    assert_eq!(summarize()?.holder_count, 100);
+    Ok(())
 }
 
 #[test]

@@ -169,13 +169,10 @@ fn status_line_counts_only_the_live_holders() -> TestResult {
         add_leases(&server, &[leases, &record], limit, 50, 3600);
         add_leases(&server, &[leases], limit + 1, 20, cooldown_seconds);
         add_leases(&server, &[leases, &record], limit + 2, 3, -1);
-        for permission in ["+hlen", "-hlen"] {
-            server.query::<()>(&format!("ACL SETUSER default {permission}"));
-            let info = summarize(&client, "a", kind)?;
-            let summary = (info.state, info.holders.len(), info.holder_count);
-            let case = format!("{kind}, {cooldown_seconds} s, {permission}");
-            assert_eq!(summary, (LockState::Held, 1, 50), "{case}");
-        }
+        let info = summarize(&client, "a", kind)?;
+        let summary = (info.state, info.holders.len(), info.holder_count);
+        let case = format!("{kind}, {cooldown_seconds} s");
+        assert_eq!(summary, (LockState::Held, 1, 50), "{case}");
     }
     Ok(())
 }

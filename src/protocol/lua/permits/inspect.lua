@@ -63,10 +63,8 @@ end
 -- Lists some of the holders, and returns the number of all. `expired` has every expired lease.
 local function count_holders(expired)
   list_range(last_leases(FEW), is_held)
-  local length = #leases > 0 and redis.pcall('HLEN', keys.record)
-  if type(length) ~= 'number' then
-    -- Cooldowns hide the holders, or the user may not run HLEN.
-    leases = {}
+  if #leases == 0 then
+    -- Cooldowns hide the holders.
     list_holders()
     return #leases
   end
@@ -79,6 +77,7 @@ local function count_holders(expired)
   end
   local other_fields = redis.call('HMGET', keys.record,
     'fencing', 'renewed', 'limit', 'whole', 'crashed', 'reserved', 'blocked')
+  local length = redis.call('HLEN', keys.record)
   return length - count_present(other_fields) - count_present(holders_of(state, expired))
 end
 

@@ -1,32 +1,12 @@
--- Returns the length of the queue, which is at least `known`. The scripts may not use ZCARD, because
--- it is not among the permissions that users have been told to grant.
-local function queue_length(queue_key, known)
-  local function has_length(length)
-    local rank = format_integer(length - 1)
-    return redis.call('ZRANGE', queue_key, rank, rank)[1] ~= nil
-  end
-  local low, high = known, 2 * known
-  while has_length(high) do
-    low, high = high, 2 * high
-  end
-  while high - low > 1 do
-    local middle = math.floor((low + high) / 2)
-    if has_length(middle) then
-      low = middle
-    else
-      high = middle
-    end
-  end
-  return low
-end
-
 -- Returns the number of waiters, and {owner ID, arrival (ms), entry} for the first live ones. A
 -- number above MAX_LISTED may include dead waiters.
 local function list_waiters(waiters, queue_key)
   local MAX_LISTED = 1000
   local MAX_SEARCHED = 2000
   local queue = open_queue(waiters, queue_key)
-  local listed, live, searched, length = {}, 0, 0, nil
+  local listed = {}
+  local live = 0
+  local searched = 0
   while true do
     local first, last = format_integer(searched), format_integer(searched + STEP - 1)
     local arrivals = redis.call('ZRANGE', queue_key, first, last, 'WITHSCORES')
@@ -49,8 +29,7 @@ local function list_waiters(waiters, queue_key)
 
     searched = searched + STEP
     if live >= MAX_LISTED or searched >= MAX_SEARCHED then
-      length = length or queue_length(queue_key, searched)
-      local count = live + length - searched
+      local count = live + redis.call('ZCARD', queue_key) - searched
       if count > MAX_LISTED then
         return count, listed
       end
