@@ -20,7 +20,7 @@ impl PermitsSpec {
     pub(crate) const READ: Self = Self(Mode::Read);
     pub(crate) const WRITE: Self = Self(Mode::Write);
 
-    /// Rejects a request that could never be granted, and would block the queue.
+    /// Rejects a request that could never be granted, and would stall the queue.
     pub(crate) fn new(count: u32, limit: u32) -> Result<Self> {
         if count == 0 || limit == 0 {
             return Err(Error::invalid("the number of permits must be at least 1"));

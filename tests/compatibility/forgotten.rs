@@ -1,4 +1,4 @@
-//! The old version obeys the block that protects a forgotten holder, and causes no false one.
+//! The old version obeys the cooldown that protects a forgotten holder, and causes no false one.
 
 use test_support::prelude::*;
 use test_support::rstest::rstest;
@@ -20,14 +20,14 @@ fn contend(version: Version, kind: &str) -> (Deployment, Peer, Peer) {
 }
 
 #[rstest]
-fn old_version_obeys_a_block(
+fn old_version_obeys_a_protective_cooldown(
     #[values(Old, New)] version: Version,
     #[values("fair", "job", "write", "permits")] kind: &str,
 ) {
     let (deployment, mut holder, _waiter) = contend(version, kind);
     let mut old = Peer::start(Old, &deployment.spec);
     deployment.nodes[0].query::<()>("FLUSHALL");
-    eventually("the lock is blocked", || {
+    eventually("the cooldown starts", || {
         old.ask(&format!("inspect {kind}"))
             .starts_with("state=cooldown")
     });
@@ -37,7 +37,7 @@ fn old_version_obeys_a_block(
 
 /// An exit of the old version shortens a lease with these commands, and does not mark the record.
 #[rstest]
-fn lease_that_the_old_version_shortens_blocks_nobody(
+fn lease_that_the_old_version_shortens_delays_nobody(
     #[values(("fair", "billing:lock"), ("write", "{billing:lock}:lh:rw"))] lock: (&str, &str),
 ) {
     let (kind, key) = lock;

@@ -56,9 +56,9 @@ impl Contest {
         }
     }
 
-    fn wait_for_block(&self) {
+    fn wait_for_cooldown(&self) {
         let lock = self.rival();
-        eventually("the lock is blocked", || {
+        eventually("the cooldown starts", || {
             lock.inspect()
                 .is_ok_and(|info| info.state == LockState::Cooldown)
         });
@@ -82,11 +82,11 @@ impl Contest {
 fn kinds(#[case] kind: LockType) {}
 
 #[apply(kinds)]
-fn restarted_server_is_blocked_until_the_holder_releases(kind: LockType) -> TestResult {
+fn restarted_server_is_protected_until_the_holder_releases(kind: LockType) -> TestResult {
     let contest = Contest::start(kind, HOUR);
     let waiter = contest.wait();
     contest.server.restart()?;
-    contest.wait_for_block();
+    contest.wait_for_cooldown();
     assert_err(contest.rival().try_lock(), WouldBlock);
     assert!(!waiter.is_finished());
 
@@ -101,7 +101,7 @@ fn restarted_server_is_blocked_until_the_holder_releases(kind: LockType) -> Test
 }
 
 #[apply(kinds)]
-fn forgotten_holder_learns_of_the_loss_and_the_block_ends_within_a_ttl(
+fn forgotten_holder_learns_of_the_loss_and_the_cooldown_ends_within_a_ttl(
     kind: LockType,
 ) -> TestResult {
     let contest = Contest::start(kind, SHORT_TTL);
@@ -111,13 +111,13 @@ fn forgotten_holder_learns_of_the_loss_and_the_block_ends_within_a_ttl(
     assert!(contest.holder.lease.check().is_err());
     assert!(elapsed >= SHORT_TTL - ms(500), "{elapsed:?}");
     // It begins with the next poll, and the restart may have prolonged the pause before that.
-    assert_within(elapsed, SHORT_TTL + secs(2), "the block");
+    assert_within(elapsed, SHORT_TTL + secs(2), "the cooldown");
     assert_eq!(next.predecessor().is_clean(), kind.is_shared());
     Ok(())
 }
 
 #[apply(kinds)]
-fn snapshot_from_before_a_renewal_is_blocked_until_force_unlock(kind: LockType) -> TestResult {
+fn snapshot_from_before_a_renewal_is_protected_until_force_unlock(kind: LockType) -> TestResult {
     let contest = Contest::start(kind, HOUR);
     // Save the lease as it would be if it had been granted an hour ago.
     let key = kind.key("job");
@@ -136,7 +136,7 @@ fn snapshot_from_before_a_renewal_is_blocked_until_force_unlock(kind: LockType) 
 
     let waiter = contest.wait();
     contest.server.restart()?;
-    contest.wait_for_block();
+    contest.wait_for_cooldown();
     assert!(!waiter.is_finished());
     assert!(contest.rival().force_unlock()?);
     let next = join_thread(waiter);
@@ -178,7 +178,7 @@ fn lock_any_protects_every_member() -> TestResult {
     eventually("both are tried", || attempts("a") > 2 && attempts("b") > 2);
 
     redis.query::<()>("FLUSHALL");
-    eventually("both are blocked", || {
+    eventually("both are protected", || {
         redis.exists("a") && redis.exists("b")
     });
     assert!(!waiter.is_finished());
@@ -208,13 +208,13 @@ fn thread_inherits_what_the_head_of_its_local_queue_has_seen() -> TestResult {
     token.cancel();
     assert_err(join_thread(head), Cancelled);
     contest.server.restart()?;
-    contest.wait_for_block();
+    contest.wait_for_cooldown();
     assert!(contest.rival().force_unlock()?);
     Ok(join_thread(next)?)
 }
 
 #[test]
-fn shared_value_is_blocked() -> TestResult {
+fn shared_value_is_protected() -> TestResult {
     let redis = ProxiedServer::start();
     let holder = redis.direct_client_with_ttl(HOUR).shared_value::<u32>("n");
     let mut waiter = None;
@@ -224,7 +224,7 @@ fn shared_value_is_blocked() -> TestResult {
         let info = || holder.inspect().unwrap();
         eventually("a client waits", || info().waiter_count == 1);
         redis.query::<()>("FLUSHALL");
-        eventually("it is blocked", || info().state == LockState::Cooldown);
+        eventually("it is protected", || info().state == LockState::Cooldown);
         *n += 10;
     });
     assert_err(result, Lost);

@@ -27,7 +27,7 @@
 //! | `OWNER` | Held | The owner releases it or rolls back |
 //! | `reserved OWNER` | Handed off to a waiter | That waiter claims it or rolls back |
 //! | `cooldown OWNER` | Released, but not yet available | The key expires |
-//! | `cooldown 000…` | Blocked, because the server has forgotten the holder | That holder releases it or rolls back |
+//! | `cooldown 000…` | In a protective cooldown, because the server has forgotten the holder | That holder releases it or rolls back |
 //!
 //! Each of these values also ends if it expires or is force-unlocked. No script runs when a key
 //! expires, so the next acquire does what is left to do: it records the crash of a holder, and

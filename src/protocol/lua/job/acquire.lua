@@ -114,7 +114,7 @@ if refusal then
   return refusal
 end
 
-local value = block_if_forgotten(lock, record, redis.call('GET', lock), seen)
+local value = protect_if_forgotten(lock, record, redis.call('GET', lock), seen)
 
 -- While another caller runs the job, its attempt may still succeed, so the limit applies only once
 -- the lock is available.

@@ -9,8 +9,8 @@
 --    the same effect. It removes `term` from the holder's entry, where a grant has stored its TTL.
 --    A client that does not mark its shortening stores no `term` either.
 --
--- The script then keeps everybody out with a *block*, which is a cooldown, so that every version
--- obeys it. It also restores the token, so that the same sighting cannot block the lock again.
+-- The script then keeps everybody out with a *protective cooldown*, which every version obeys like
+-- any other. It also restores the token, so that the same sighting cannot start another.
 
 -- Returns a sighting of `holder`, whose lease has `left_ms`. The record has `token` now, and exists
 -- for at least another `retention_ms`. `share` is '-', except in lib/permits/forgotten.lua.
@@ -29,7 +29,7 @@ local function decode_sighting(text)
   if not token then
     return nil
   end
-  -- The clock of a new primary may be behind, which must not lengthen the block.
+  -- The clock of a new primary may be behind, which must not lengthen the cooldown.
   local age_ms = math.max(math.ceil(clock_us() / 1000) - seen_ms, 0)
   if age_ms > retention_ms - RETENTION_MARGIN_MS then
     return nil
@@ -58,7 +58,7 @@ end
 
 -- Returns how long the holder may still trust its lease. It may have renewed since the sighting, at
 -- any time until now.
-local function block_duration_ms(seen)
+local function protection_ms(seen)
   local ttl_ms = tonumber(field(seen.holder, 'ttl') or field(seen.holder, 'term')) or 0
   return math.max(ttl_ms, seen.left_ms, 1)
 end

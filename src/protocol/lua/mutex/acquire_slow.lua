@@ -8,6 +8,6 @@ local refusal = quarantine_ms and check_quarantine(quarantine_marker, quarantine
 if refusal then
   return refusal
 end
-value = block_if_forgotten(lock, record, value, seen)
+value = protect_if_forgotten(lock, record, value, seen)
 return acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact,
   seen)

@@ -13,8 +13,8 @@ if crash and not was_held then
   revoke(state, owner)
 end
 redis.call('HDEL', keys.record, 'holder:' .. owner)
--- A forgotten holder ends its block, but has lost its permits all the same.
-local was_protected = was_held or end_block(state, owner)
+-- A forgotten holder ends its protective cooldown, but has lost its permits all the same.
+local was_protected = was_held or end_protection(state, owner)
 
 if was_protected and takes_whole_limit(owner) then
   if crash then

@@ -10,7 +10,7 @@ local queue = open_queue(keys.waiters, keys.queue)
 local was_head = redis.call('ZRANGE', keys.queue, '0', '0')[1] == owner
 queue.remove(owner)
 local was_held = live_expiry_ms(state, owner) ~= nil
-local has_freed = remove_lease(state, owner) or end_block(state, owner)
+local has_freed = remove_lease(state, owner) or end_protection(state, owner)
 -- Without any lease, the record may still have holders, which only an acquire can deal with.
 local has_leases = redis.call('EXISTS', keys.leases) == 1
 if has_freed or has_leases then

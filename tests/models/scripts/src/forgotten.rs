@@ -146,7 +146,7 @@ impl Waiter<'_> {
 }
 
 #[test]
-fn empty_server_is_blocked_once_for_a_ttl_from_now() {
+fn empty_server_is_protected_once_for_a_ttl_from_now() {
     for lock in Lock::each() {
         let mut waiter = lock.contend();
         let mut second = lock.watch("x");
@@ -163,7 +163,7 @@ fn empty_server_is_blocked_once_for_a_ttl_from_now() {
 }
 
 #[test]
-fn block_lasts_for_an_extended_lease() {
+fn cooldown_lasts_for_an_extended_lease() {
     for lock in Lock::each() {
         let mut waiter = lock.contend();
         assert!(lock.renew("a", 10 * TTL));
@@ -175,7 +175,7 @@ fn block_lasts_for_an_extended_lease() {
 }
 
 #[test]
-fn clock_that_is_behind_does_not_lengthen_the_block() {
+fn clock_that_is_behind_does_not_lengthen_the_protection() {
     for lock in Lock::each() {
         let mut waiter = lock.contend();
         lock.erase();
@@ -185,7 +185,7 @@ fn clock_that_is_behind_does_not_lengthen_the_block() {
 }
 
 #[test]
-fn snapshot_with_an_earlier_holder_is_blocked() {
+fn snapshot_with_an_earlier_holder_is_protected() {
     for lock in Lock::each() {
         lock.caller("z").poll();
         let snapshot = lock.save();
@@ -200,7 +200,7 @@ fn snapshot_with_an_earlier_holder_is_blocked() {
 }
 
 #[test]
-fn snapshot_from_before_the_last_renewal_is_blocked() {
+fn snapshot_from_before_the_last_renewal_is_protected() {
     for lock in Lock::each() {
         let mut waiter = lock.contend();
         let snapshot = lock.save();
@@ -234,7 +234,7 @@ fn earlier_expiry_from_a_snapshot_does_not_replace_the_one_seen() {
 }
 
 #[test]
-fn deleted_lease_is_blocked() {
+fn deleted_lease_is_protected() {
     for lock in Lock::each() {
         let mut waiter = lock.contend();
         lock.call("DEL", &["lock"]);
@@ -291,7 +291,7 @@ fn record_that_expires_during_a_reservation_is_no_loss() {
 }
 
 #[test]
-fn release_ends_the_block_and_reports_the_loss() {
+fn release_ends_the_protection_and_reports_the_loss() {
     for (crash, expected) in [("none", Clean), ("cause=expired", Abandoned)] {
         for lock in Lock::each() {
             let mut waiter = lock.contend();
@@ -306,7 +306,7 @@ fn release_ends_the_block_and_reports_the_loss() {
 }
 
 #[test]
-fn release_replaces_the_block_with_its_own_cooldown() {
+fn release_replaces_the_protection_with_its_own_cooldown() {
     for lock in Lock::each() {
         let mut waiter = lock.contend();
         lock.erase();
@@ -318,7 +318,7 @@ fn release_replaces_the_block_with_its_own_cooldown() {
 }
 
 #[test]
-fn rollback_ends_the_block() {
+fn rollback_ends_the_protection() {
     for lock in Lock::each() {
         let mut waiter = lock.contend();
         lock.erase();
@@ -329,7 +329,7 @@ fn rollback_ends_the_block() {
 }
 
 #[test]
-fn only_the_release_of_the_only_holder_ends_a_semaphores_block() {
+fn only_the_release_of_the_only_holder_ends_a_semaphores_protection() {
     for (holders, expected) in [(&["a"][..], Clean), (&["a", "b"], BusyFor(TTL))] {
         let mut lock = Lock::new("permits", "1/3:");
         for owner in holders {
@@ -349,7 +349,7 @@ fn only_the_release_of_the_only_holder_ends_a_semaphores_block() {
 }
 
 #[test]
-fn reservation_from_a_snapshot_cannot_be_claimed_during_a_block() {
+fn reservation_from_a_snapshot_cannot_be_claimed_during_a_protective_cooldown() {
     let lock = Lock::new("permits", "3/3:");
     let mut successor = lock.contend();
     lock.release("a", "none");
@@ -364,7 +364,7 @@ fn reservation_from_a_snapshot_cannot_be_claimed_during_a_block() {
 }
 
 #[test]
-fn ordinary_expiry_blocks_nobody() {
+fn ordinary_expiry_delays_nobody() {
     for lock in Lock::each() {
         let mut waiter = lock.contend();
         lock.advance(TTL);
@@ -373,7 +373,7 @@ fn ordinary_expiry_blocks_nobody() {
 }
 
 #[test]
-fn outage_after_a_clean_release_blocks_nobody() {
+fn outage_after_a_clean_release_delays_nobody() {
     for outage in [1000, 59_999, 60_000, 3_600_000] {
         for lock in Lock::each() {
             let mut waiter = lock.contend();
@@ -425,7 +425,7 @@ fn cooldown_that_outlasts_the_next_poll_is_no_holder_for_later_waiters_either() 
 
 /// The waiter describes the holder whose lease ends last, and that lease is intact.
 #[test]
-fn snapshot_from_before_the_renewal_of_a_shorter_lease_is_blocked_once() {
+fn snapshot_from_before_the_renewal_of_a_shorter_lease_is_protected_once() {
     let lock = Lock::new("permits", "1/2:");
     assert_eq!(lock.caller("a").poll(), Clean);
     assert!(lock.renew("a", 3 * TTL));
@@ -442,7 +442,7 @@ fn snapshot_from_before_the_renewal_of_a_shorter_lease_is_blocked_once() {
 }
 
 #[test]
-fn shortened_lease_blocks_nobody() {
+fn shortened_lease_delays_nobody() {
     for lock in Lock::each() {
         let mut waiter = lock.contend();
         lock.run("shorten", "a", &["100"]);
@@ -453,7 +453,7 @@ fn shortened_lease_blocks_nobody() {
 
 /// Such a client stores no `term`, and leaves the record alone when it shortens a lease.
 #[test]
-fn lease_that_an_older_client_has_shortened_blocks_nobody() {
+fn lease_that_an_older_client_has_shortened_delays_nobody() {
     let lock = Lock::new("mutex", "");
     lock.caller("a").poll();
     lock.call("HSET", &["record", "holder", "owner=a ttl=30000"]);

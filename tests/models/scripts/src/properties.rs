@@ -194,7 +194,7 @@ fn injected_bugs_are_detected() {
         // Any client can release the lock.
         (
             Mutex,
-            "value ~= owner and not ends_block",
+            "value ~= owner and not ends_protection",
             "not value",
             "exclusion",
         ),
@@ -220,8 +220,13 @@ fn injected_bugs_are_detected() {
         (Mutex, "'term') ~= nil", "'term') == ''", "exclusion"),
         (Semaphore, "'term') ~= nil", "'term') == ''", "exclusion"),
         // An ordinary expiry counts as an early end.
-        (Mutex, "left_ms - age_ms", "left_ms - 0", "false block"),
-        (Semaphore, "left_ms - age_ms", "left_ms - 0", "false block"),
+        (Mutex, "left_ms - age_ms", "left_ms - 0", "false protection"),
+        (
+            Semaphore,
+            "left_ms - age_ms",
+            "left_ms - 0",
+            "false protection",
+        ),
         // The limit is off by one.
         (
             Semaphore,

@@ -1,6 +1,6 @@
 -- Acquires an exclusive lock, or joins its queue if there is a `contact`. `value` is the lock's
--- current value, as `block_if_forgotten` has left it for the sighting `seen`. Returns the reply of
--- mutex/acquire.lua.
+-- current value, as `protect_if_forgotten` has left it for the sighting `seen`. Returns the reply
+-- of mutex/acquire.lua.
 local function acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity,
     contact, seen)
   local last_token, holder, crash = read_record(record)

@@ -1,11 +1,11 @@
 -- Protects the holder of an exclusive lock that the server has forgotten. See lib/sighting.lua.
 --
--- During the block, the record names the forgotten holder. Its release can therefore end the block,
+-- During the cooldown, the record names the forgotten holder. Its release can therefore end it,
 -- and without one, the next acquire reports a crash as it does for any expired lease.
 
--- Blocks the lock if the sighting `seen` shows that the server has forgotten it. Takes the lock's
--- current value, and returns its new one.
-local function block_if_forgotten(lock, record, value, seen)
+-- Starts a protective cooldown if the sighting `seen` shows that the server has forgotten the lock.
+-- Takes the lock's current value, and returns its new one.
+local function protect_if_forgotten(lock, record, value, seen)
   if not seen then
     return value
   end
@@ -16,8 +16,8 @@ local function block_if_forgotten(lock, record, value, seen)
   end
 
   -- A snapshot can bring back the lease, reservation or cooldown of an earlier holder, which the
-  -- block replaces. Any other value is not ours to overwrite. The waiter keeps its sighting, and
-  -- blocks the lock once that value has gone.
+  -- cooldown replaces. Any other value is not ours to overwrite. The waiter keeps its sighting, and
+  -- protects the holder once that value has gone.
   local has_survived = value == field(seen.holder, 'owner')
   local is_outdated = not value or value == field(holder, 'owner')
     or has_prefix(value, RESERVED_PREFIX) or has_prefix(value, COOLDOWN_PREFIX)
@@ -25,15 +25,15 @@ local function block_if_forgotten(lock, record, value, seen)
     return value
   end
 
-  local block_ms = math.max(block_duration_ms(seen), redis.call('PTTL', lock))
+  local cooldown_ms = math.max(protection_ms(seen), redis.call('PTTL', lock))
   redis.call('HSET', record, 'fencing', seen.token, 'holder', seen.holder)
-  redis.call('PEXPIRE', record, format_integer(block_ms + CRASH_RETENTION_MS))
+  redis.call('PEXPIRE', record, format_integer(cooldown_ms + CRASH_RETENTION_MS))
   if has_survived then
     -- Only the record was lost.
     return value
   end
-  redis.call('SET', lock, BLOCK, 'PX', format_integer(block_ms))
-  return BLOCK
+  redis.call('SET', lock, PROTECTIVE_COOLDOWN, 'PX', format_integer(cooldown_ms))
+  return PROTECTIVE_COOLDOWN
 end
 
 -- Returns the sighting of `owner`, which will hold the lock before the caller polls again. Its TTL
@@ -61,7 +61,7 @@ local function sight(record, queue_key, caller, value, left_ms, token, holder, s
   if has_prefix(value, RESERVED_PREFIX) then
     return sight_successor(record, string.sub(value, #RESERVED_PREFIX + 1), token, ttl_ms)
   end
-  if value ~= BLOCK and has_prefix(value, COOLDOWN_PREFIX) then
+  if value ~= PROTECTIVE_COOLDOWN and has_prefix(value, COOLDOWN_PREFIX) then
     -- The holder has finished.
     local head = imminent_head(queue_key, caller, left_ms)
     return head and sight_successor(record, head, token, ttl_ms) or false

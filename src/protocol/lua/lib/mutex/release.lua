@@ -11,18 +11,18 @@ local function release(lock, record, waiters, queue_key, wake, value, owner, cra
     record_ending(record, crash)
     retain_record(record, crash, cooldown_ms, CLEAN_RETENTION_MS)
   end
-  -- A forgotten holder ends its block, but has lost its lock all the same.
-  local ends_block = was_last and value == BLOCK
-  if value ~= owner and not ends_block then
+  -- A forgotten holder ends its protective cooldown, but has lost its lock all the same.
+  local ends_protection = was_last and value == PROTECTIVE_COOLDOWN
+  if value ~= owner and not ends_protection then
     return 'not_held'
   end
 
   if cooldown_ms > 0 then
-    local cooldown = ends_block and BLOCK or COOLDOWN_PREFIX .. owner
+    local cooldown = ends_protection and PROTECTIVE_COOLDOWN or COOLDOWN_PREFIX .. owner
     redis.call('SET', lock, cooldown, 'PX', format_integer(cooldown_ms))
     open_queue(waiters, queue_key, wake).notify_head()
   elseif not hand_off(lock, waiters, queue_key, wake) then
     redis.call('DEL', lock)
   end
-  return ends_block and 'not_held' or 'held'
+  return ends_protection and 'not_held' or 'held'
 end

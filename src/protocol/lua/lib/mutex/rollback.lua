@@ -10,7 +10,8 @@ local function roll_back(lock, record, waiters, queue_key, wake, owner)
   end
 
   local value = redis.call('GET', lock)
-  if value == owner or value == RESERVED_PREFIX .. owner or (was_last and value == BLOCK) then
+  local ends_protection = was_last and value == PROTECTIVE_COOLDOWN
+  if value == owner or value == RESERVED_PREFIX .. owner or ends_protection then
     redis.call('DEL', wake)
     if not hand_off(lock, waiters, queue_key, wake) then
       redis.call('DEL', lock)

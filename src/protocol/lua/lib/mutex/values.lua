@@ -8,7 +8,7 @@ local RESERVED_PREFIX = 'reserved '
 local COOLDOWN_PREFIX = 'cooldown '
 -- The cooldown that protects a forgotten holder. It belongs to nobody, because a release takes its
 -- own cooldown as proof that it had held the lock.
-local BLOCK = 'cooldown 00000000000000000000000000000000'
+local PROTECTIVE_COOLDOWN = 'cooldown 00000000000000000000000000000000'
 
 local function has_prefix(value, prefix)
   return string.sub(value, 1, #prefix) == prefix

@@ -1,8 +1,8 @@
 -- Protects the holders of a counted lock that the server has forgotten. See lib/sighting.lua.
 --
 -- A sighting describes one holder, because its cost must not depend on their number. Its `share` is
--- the number of permits that the block takes, followed by '!' if no other holder can exist. Only
--- then may that holder's release end the block.
+-- the number of permits that the protective cooldown takes, followed by '!' if no other holder can
+-- exist. Only then may that holder's release end the cooldown.
 
 -- Returns the token of a sighting, given the record's `fencing` and `renewed`. Any holder's renewal
 -- raises it, so a lost one is noticed even if the sighting describes another holder.
@@ -30,14 +30,14 @@ local function has_forgotten(state, seen)
 end
 
 -- Keeps everybody out for as long as the holders of the sighting `seen` may trust their leases.
-local function block(state, seen)
+local function protect(state, seen)
   local leases, record = state.keys.leases, state.keys.record
   local owner = field(seen.holder, 'owner')
   local permits, is_alone = string.match(seen.share, '^(%d+)(!?)$')
   is_alone = is_alone == '!'
-  local expiry_ms = state.now_ms + block_duration_ms(seen)
+  local expiry_ms = state.now_ms + protection_ms(seen)
   local fields = redis.call('HMGET', record, 'fencing', 'renewed', 'blocked', 'holder:' .. owner)
-  local token, blocked, holder = progress(fields[1], fields[2]), fields[3], fields[4]
+  local token, protection, holder = progress(fields[1], fields[2]), fields[3], fields[4]
 
   if is_behind(token, seen) then
     redis.call('HSET', record, 'fencing', seen.token)
@@ -54,12 +54,12 @@ local function block(state, seen)
       return
     end
   elseif is_alone then
-    -- If only the record was lost, the lease can no longer be renewed. The block replaces it.
+    -- If only the record was lost, the lease can no longer be renewed. The cooldown replaces it.
     remove_lease(state, owner)
   end
 
-  -- Another waiter may have blocked the lock already, with an earlier sighting.
-  local earlier = field(blocked, 'lease')
+  -- Another waiter may have started a cooldown already, with an earlier sighting.
+  local earlier = field(protection, 'lease')
   if earlier then
     expiry_ms = math.max(expiry_ms, tonumber(redis.call('ZSCORE', leases, earlier)) or 0)
     remove_lease(state, earlier)
@@ -83,11 +83,11 @@ local function sight(state, caller, place, seen, ttl_ms)
   local last = redis.call('ZRANGE', leases, '-' .. MAX_SEARCHED, '-1', 'WITHSCORES')
   local fields = redis.call('HMGET', record, 'fencing', 'renewed', 'limit', 'blocked', 'reserved')
   local token = progress(fields[1], fields[2])
-  local limit, blocked, reserved = fields[3], fields[4], fields[5]
+  local limit, protection, reserved = fields[3], fields[4], fields[5]
   if not token then
     return false
   end
-  if is_blocked(state, blocked) then
+  if is_protected(state, protection) then
     return seen and seen.text or false
   end
 

@@ -9,7 +9,7 @@
 --              `crashed`, and an entry `holder:OWNER` for each holder. For forgotten.lua, `renewed`
 --              has the time of the latest renewal (us), `reserved` the owner ID and the expiry of
 --              the latest reservation, and the entry `blocked` names the `lease` of the latest
---              block and the `owner` that may end it.
+--              protective cooldown and the `owner` that may end it.
 --              permits/inspect.lua counts the holders, so it must know every other field.
 --
 -- The functions take the `state` that `load_state` returns.
@@ -86,21 +86,21 @@ local function live_expiry_ms(state, owner)
   return expiry_ms and expiry_ms > state.now_ms and expiry_ms or nil
 end
 
--- Whether the block that the record's entry `blocked` describes is in force.
-local function is_blocked(state, blocked)
-  return blocked and live_expiry_ms(state, field(blocked, 'lease') or '') ~= nil
+-- Whether the cooldown that the record's entry `blocked` describes is in force.
+local function is_protected(state, protection)
+  return protection and live_expiry_ms(state, field(protection, 'lease') or '') ~= nil
 end
 
--- Removes the block that protects `owner` alone. Returns whether there was one in force.
-local function end_block(state, owner)
-  local blocked = redis.call('HGET', state.keys.record, 'blocked')
-  if field(blocked, 'owner') ~= owner then
+-- Removes the cooldown that protects `owner` alone. Returns whether there was one in force.
+local function end_protection(state, owner)
+  local protection = redis.call('HGET', state.keys.record, 'blocked')
+  if field(protection, 'owner') ~= owner then
     return false
   end
-  local was_blocked = is_blocked(state, blocked)
+  local was_protected = is_protected(state, protection)
   redis.call('HDEL', state.keys.record, 'blocked')
-  remove_lease(state, field(blocked, 'lease'))
-  return was_blocked
+  remove_lease(state, field(protection, 'lease'))
+  return was_protected
 end
 
 -- Returns the `keys` and the time `now_ms`.

@@ -12,8 +12,8 @@ pub(crate) enum Loss {
     Lease,
 }
 
-/// Whether a mutex's value or the ID of a lease is the block that protects a forgotten holder.
-pub(super) fn is_block(id: &str) -> bool {
+/// Whether a mutex's value or the ID of a lease is the cooldown that protects a forgotten holder.
+pub(super) fn is_protective_cooldown(id: &str) -> bool {
     id.ends_with(&"0".repeat(32))
 }
 
@@ -21,7 +21,7 @@ impl Simulation<'_> {
     /// Loses data between two polls of a waiter, so exclusion must still hold. It need not if
     /// another caller comes first, which is why no other request is left in flight.
     pub(super) fn lose_data(&mut self, loss: Loss) -> Result {
-        // With the long TTL, a block would outlast the liveness check.
+        // With the long TTL, a cooldown would outlast the liveness check.
         if self.is_reliable || self.ttl != SHORT_TTL || self.server.redis().is_out_of_memory {
             return Ok(());
         }
@@ -57,19 +57,19 @@ impl Simulation<'_> {
         let is_holding = |&id: &usize| matches!(self.clients[id].state, State::Holding { .. });
         let holders = (0..CLIENTS).filter(is_holding).count();
         let is_shared = self.kind == Kind::Semaphore && self.leases().len() > 1;
-        // A second loss would erase the block, which a waiter that came later has seen no reason for.
+        // A second loss would erase the cooldown, for which a later waiter has seen no reason.
         holders > 0 && !self.has_lost_data && !(is_shared && loss == Loss::SinceSnapshot)
     }
 
-    /// Checks that a server that has lost nothing blocks nobody.
-    pub(super) fn check_block(&self) -> Result {
-        let is_blocked = match self.server.redis().get("lock") {
-            Some(Value::Text(value)) => is_block(value),
-            Some(Value::SortedSet(leases)) => leases.keys().any(|id| is_block(id)),
+    /// Checks that a server that has lost nothing starts no protective cooldown.
+    pub(super) fn check_protection(&self) -> Result {
+        let is_protected = match self.server.redis().get("lock") {
+            Some(Value::Text(value)) => is_protective_cooldown(value),
+            Some(Value::SortedSet(leases)) => leases.keys().any(|id| is_protective_cooldown(id)),
             _ => false,
         };
-        if is_blocked && !self.has_lost_data {
-            return Err("false block: the server has lost nothing".into());
+        if is_protected && !self.has_lost_data {
+            return Err("false protection: the server has lost nothing".into());
         }
         Ok(())
     }

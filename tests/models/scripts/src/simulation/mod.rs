@@ -222,7 +222,7 @@ impl<'a> Simulation<'a> {
             reply => self.replies.push((request, reply)),
         }
         self.check_keys()?;
-        self.check_block()?;
+        self.check_protection()?;
         self.check_admissions(&before)
     }
 
@@ -241,7 +241,8 @@ impl<'a> Simulation<'a> {
         let after = self.leases();
         let kept = after.keys().filter(|&id| before.get(id) == after.get(id));
         let used: i64 = kept.map(|owner| count_and_limit(owner).0).sum();
-        let is_new = |id: &&String| !before.contains_key(*id) && !data_loss::is_block(id);
+        let is_new =
+            |id: &&String| !before.contains_key(*id) && !data_loss::is_protective_cooldown(id);
         for owner in after.keys().filter(is_new) {
             let (count, limit) = count_and_limit(owner);
             if used + count > limit {
