@@ -1,4 +1,4 @@
-//! The workers that this executable contains: leasehold and a bare `BLPOP` token.
+//! The workers that this executable contains: leasehold, a `WATCH` loop and a bare `BLPOP` token.
 
 use std::cell::RefCell;
 
@@ -15,6 +15,9 @@ use crate::target::{Target, stock_key};
 pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
     if id == "blpop" {
         return serve_token(ports, urls[0]);
+    }
+    if id.starts_with("watch") {
+        return serve_watch(ports, urls[0], id.ends_with("-pipelined"));
     }
     // The results describe the default settings.
     let client = match urls {
@@ -43,6 +46,7 @@ enum Guard {
     Set(MultiMutexGuard),
     Nested(Vec<ReentrantMutexGuard>),
     Sale(MutexGuard, String),
+    Updated,
 }
 
 impl Guard {
@@ -56,6 +60,11 @@ impl Guard {
             Target::Write(name) => Self::Write(client.rw_lock(name).write()?),
             Target::Set(names) => Self::Set(client.multi_mutex(names).lock()?),
             Target::Sale(item) => Self::Sale(client.mutex(&item).lock()?, stock_key(&item)),
+            Target::Update(item) => {
+                let stock = client.shared_value::<i64>(stock_key(&item));
+                stock.update(|count| *count -= 1)?;
+                Self::Updated
+            }
             Target::Nested(name) => {
                 let mutex = client.reentrant_mutex(name);
                 Self::Nested(vec![mutex.lock()?, mutex.lock()?, mutex.lock()?])
@@ -75,6 +84,7 @@ impl Guard {
                 guard.transaction::<()>(redis::pipe().set(&key, count - 1))?;
                 drop(guard);
             }
+            Self::Updated => {}
             Self::Nested(guards) => {
                 for guard in guards.into_iter().rev() {
                     guard.unlock()?;
@@ -85,27 +95,72 @@ impl Guard {
     }
 }
 
-/// Sells stock with a plain `GET` and `SET`, for which each thread has its own connection.
-fn serve_unfenced(ports: &str, client: &Client, url: &str) -> Result<()> {
+/// Calls `f` with the current thread's own connection to `server`.
+fn with_connection(
+    server: &redis::Client,
+    f: impl FnOnce(&mut Connection) -> Result<()>,
+) -> Result<()> {
     thread_local! {
         static CONNECTION: RefCell<Option<Connection>> = const { RefCell::new(None) };
     }
+    let mut connection = match CONNECTION.take() {
+        Some(connection) => connection,
+        None => server.get_connection()?,
+    };
+    f(&mut connection)?;
+    CONNECTION.set(Some(connection));
+    Ok(())
+}
+
+/// Sells stock under a lock, with a plain `GET` and `SET`.
+fn serve_unfenced(ports: &str, client: &Client, url: &str) -> Result<()> {
     let server = redis::Client::open(protocol::with_nodelay(url)?)?;
     let lock = |target: &str| Guard::acquire(client, target);
     protocol::serve(ports, lock, |guard| {
         let Guard::Sale(guard, key) = guard else {
             return guard.release();
         };
-        let mut connection = match CONNECTION.take() {
-            Some(connection) => connection,
-            None => server.get_connection()?,
-        };
-        let count: i64 = connection.get(&key)?;
-        let () = connection.set(&key, count - 1)?;
-        CONNECTION.set(Some(connection));
+        with_connection(&server, |connection| {
+            let count: i64 = connection.get(&key)?;
+            Ok(connection.set(&key, count - 1)?)
+        })?;
         drop(guard);
         Ok(())
     })
+}
+
+/// Sells stock without a lock, and starts over whenever somebody else has changed the count.
+fn serve_watch(ports: &str, url: &str, is_pipelined: bool) -> Result<()> {
+    let server = redis::Client::open(protocol::with_nodelay(url)?)?;
+    let sell = |target: &str| {
+        let Target::Update(item) = Target::parse(target)? else {
+            return Err(format!("a WATCH loop does not support {target}").into());
+        };
+        let key = stock_key(&item);
+        with_connection(&server, |connection| {
+            loop {
+                let count = watch_and_get(connection, &key, is_pipelined)?;
+                let mut write = redis::pipe();
+                write.atomic().set(&key, count - 1);
+                if write.query::<Option<()>>(connection)?.is_some() {
+                    return Ok(());
+                }
+            }
+        })
+    };
+    protocol::serve(ports, sell, Ok)
+}
+
+fn watch_and_get(connection: &mut Connection, key: &str, is_pipelined: bool) -> Result<i64> {
+    if is_pipelined {
+        let mut commands = redis::pipe();
+        commands.cmd("WATCH").arg(key).ignore().get(key);
+        let (count,) = commands.query(connection)?;
+        Ok(count)
+    } else {
+        redis::cmd("WATCH").arg(key).exec(connection)?;
+        Ok(connection.get(key)?)
+    }
 }
 
 /// Passes a list element around. It has no owner and no expiry, so a crash loses it for good.

@@ -1,6 +1,7 @@
 //! The libraries under test and their configurations.
 
 use crate::scenarios::*;
+use crate::target::Target;
 use crate::toolchain::Toolchain;
 
 /// A configuration's part in the comparison.
@@ -9,8 +10,8 @@ pub(crate) enum Role {
     Leasehold,
     /// Another build of leasehold.
     Baseline,
-    /// Not a usable lock, but the fastest possible handoff through the server.
-    Limit,
+    /// Plain Redis commands instead of a lock library.
+    Reference,
     Peer,
 }
 
@@ -37,6 +38,15 @@ impl Config {
     pub(crate) fn runs(&self, scenario: Scenario) -> bool {
         self.scenarios.iter().any(|own| own.id == scenario.id)
     }
+
+    /// Returns the kind of target with which this configuration sells an item.
+    pub(crate) fn sale(&self) -> fn(String) -> Target {
+        if [SHARED_VALUE.id, WATCH.id, WATCH_PIPELINED.id].contains(&self.id) {
+            Target::Update
+        } else {
+            Target::Sale
+        }
+    }
 }
 
 /// The configuration that the reports compare with the peers. Its sales are fenced.
@@ -48,12 +58,34 @@ pub(crate) const LEASEHOLD: Config = Config {
     scenarios: SCENARIOS,
 };
 
+pub(crate) const SHARED_VALUE: Config = Config {
+    id: "leasehold-value",
+    label: "leasehold, `SharedValue`",
+    role: Role::Leasehold,
+    toolchain: Toolchain::Leasehold,
+    scenarios: &[STOCK_ONE, STOCK_MANY, STOCK_UNCONTENDED],
+};
+
 pub(crate) const UNFENCED: Config = Config {
     id: "leasehold-unfenced",
     label: "leasehold, unfenced",
     role: Role::Leasehold,
     toolchain: Toolchain::Leasehold,
     scenarios: &[STOCK_ONE, STOCK_MANY],
+};
+
+pub(crate) const WATCH: Config = Config {
+    id: "watch",
+    label: "`WATCH` loop",
+    role: Role::Reference,
+    toolchain: Toolchain::Leasehold,
+    scenarios: &[STOCK_ONE, STOCK_MANY],
+};
+
+pub(crate) const WATCH_PIPELINED: Config = Config {
+    id: "watch-pipelined",
+    label: "`WATCH` loop, pipelined",
+    ..WATCH
 };
 
 pub(crate) const RLOCK: Config = Config {
@@ -108,6 +140,7 @@ pub(crate) const REDISSON: Config = Config {
 
 pub(crate) const CONFIGS: &[Config] = &[
     LEASEHOLD,
+    SHARED_VALUE,
     UNFENCED,
     Config {
         id: "leasehold-fair",
@@ -126,10 +159,12 @@ pub(crate) const CONFIGS: &[Config] = &[
     Config {
         id: "blpop",
         label: "bare `BLPOP` (the limit)",
-        role: Role::Limit,
+        role: Role::Reference,
         toolchain: Toolchain::Leasehold,
         scenarios: &[CONTENDED],
     },
+    WATCH,
+    WATCH_PIPELINED,
     Config {
         id: "rslock-default",
         label: "rslock",

@@ -132,6 +132,7 @@ impl Runner {
             link,
             meter: Meter::connect(&servers)?,
             servers,
+            sale: config.sale(),
         };
         group.run(Scenario {
             duration: WARMUP.min(scenario.duration),
@@ -147,6 +148,7 @@ struct Group {
     link: Link,
     meter: Meter,
     servers: Vec<Server>,
+    sale: fn(String) -> Target,
 }
 
 impl Group {
@@ -201,7 +203,7 @@ impl Group {
 
     fn sell(&mut self, items: usize, duration: Duration, hold: Duration) -> Result<Measurement> {
         let mut connection = redis::Client::open(self.servers[0].url())?.get_connection()?;
-        let stock = Stock::create(&mut connection, items, self.workers.len())?;
+        let stock = Stock::create(&mut connection, items, self.workers.len(), self.sale)?;
         let (history, measurement) = self.metered(duration, |workers| {
             workload::run_plans(workers, &stock.plans, duration, hold, Duration::ZERO)
         })?;

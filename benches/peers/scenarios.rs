@@ -57,6 +57,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     NEW_NAMES,
     STOCK_ONE,
     STOCK_MANY,
+    STOCK_UNCONTENDED,
     SEMAPHORE,
     SEMAPHORE_UNCONTENDED,
     RWLOCK,
@@ -136,6 +137,14 @@ pub(crate) const STOCK_MANY: Scenario = Scenario {
     workload: Workload::Stock { items: 10_000 },
     workers: Workers::Threads(64),
     ..STOCK_ONE
+};
+
+pub(crate) const STOCK_UNCONTENDED: Scenario = Scenario {
+    id: "stock-uncontended",
+    description: "One client sells many items",
+    workers: Workers::Clients(1),
+    duration: UNCONTENDED.duration,
+    ..STOCK_MANY
 };
 
 pub(crate) const SEMAPHORE: Scenario = Scenario {

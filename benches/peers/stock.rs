@@ -20,7 +20,13 @@ pub(crate) struct Stock {
 }
 
 impl Stock {
-    pub(crate) fn create(server: &mut Connection, items: usize, workers: usize) -> Result<Self> {
+    /// `sale` returns the target that sells an item.
+    pub(crate) fn create(
+        server: &mut Connection,
+        items: usize,
+        workers: usize,
+        sale: fn(String) -> Target,
+    ) -> Result<Self> {
         let prefix = unique_name();
         let mut plans = vec![Vec::new(); workers];
         let mut counts = BTreeMap::new();
@@ -28,7 +34,7 @@ impl Stock {
             for _ in 0..PERIOD {
                 let item = format!("{prefix}-{}", fastrand::usize(..items));
                 counts.insert(stock_key(&item), INITIAL_COUNT);
-                plan.push(Target::Sale(item));
+                plan.push(sale(item));
             }
         }
         redis::cmd("MSET").arg(&counts).exec(server)?;

@@ -5,7 +5,7 @@ use std::fmt;
 use crate::protocol::Result;
 
 /// Every worker supports `Mutex`, and rlock's also supports `Read`, `Write` and `Set`. Those for
-/// leasehold and Redisson support all variants.
+/// leasehold and Redisson support all variants, except that Redisson's has no `Update`.
 #[derive(Clone)]
 pub(crate) enum Target {
     Mutex(String),
@@ -19,6 +19,8 @@ pub(crate) enum Target {
     Nested(String),
     /// An item's mutex. The worker decrements the item's [`stock_key`] as part of the release.
     Sale(String),
+    /// A whole sale in one call, which takes the place of the acquire. Nothing is held afterward.
+    Update(String),
 }
 
 pub(crate) fn stock_key(item: &str) -> String {
@@ -40,6 +42,7 @@ impl Target {
             "set" => Ok(Self::Set(rest.split('/').map(String::from).collect())),
             "nested" => Ok(Self::Nested(rest.into())),
             "sale" => Ok(Self::Sale(rest.into())),
+            "update" => Ok(Self::Update(rest.into())),
             _ => Err(format!("unknown target: {text}").into()),
         }
     }
@@ -52,7 +55,8 @@ impl Target {
             | Self::Read(name)
             | Self::Write(name)
             | Self::Nested(name)
-            | Self::Sale(name) => std::slice::from_ref(name),
+            | Self::Sale(name)
+            | Self::Update(name) => std::slice::from_ref(name),
         }
     }
 
@@ -60,7 +64,7 @@ impl Target {
     pub(crate) fn max_holders(&self) -> usize {
         match self {
             Self::Permit(_, permits) => *permits as usize,
-            Self::Read(_) => usize::MAX,
+            Self::Read(_) | Self::Update(_) => usize::MAX,
             Self::Mutex(_) | Self::Write(_) | Self::Set(_) | Self::Nested(_) | Self::Sale(_) => 1,
         }
     }
@@ -76,6 +80,7 @@ impl fmt::Display for Target {
             Self::Set(names) => write!(f, "set/{}", names.join("/")),
             Self::Nested(name) => write!(f, "nested/{name}"),
             Self::Sale(name) => write!(f, "sale/{name}"),
+            Self::Update(name) => write!(f, "update/{name}"),
         }
     }
 }

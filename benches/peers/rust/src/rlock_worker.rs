@@ -39,7 +39,7 @@ impl Guard {
                 let keys = LockKeys::new(names)?;
                 Self::Set(manager.acquire_multi_key_mutex_with_options(&keys, options)?)
             }
-            Target::Permit(..) | Target::Nested(_) | Target::Sale(_) => {
+            Target::Permit(..) | Target::Nested(_) | Target::Sale(_) | Target::Update(_) => {
                 return Err(format!("unsupported target: {target}").into());
             }
         })
