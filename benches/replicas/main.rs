@@ -14,6 +14,9 @@ mod page;
 #[allow(dead_code, reason = "shared with the `peers` benchmark")]
 #[path = "../peers/protocol.rs"]
 mod protocol;
+#[allow(dead_code, reason = "shared with the `scale` benchmark")]
+#[path = "../shared/sentinel.rs"]
+mod sentinel;
 
 use std::time::{Duration, Instant};
 use std::{env, slice, thread};
@@ -24,6 +27,7 @@ use leasehold::{Client, ClientBuilder};
 use link::{Link, Relay};
 use page::Page;
 use protocol::Result;
+use sentinel::Sentinel;
 
 const COMMAND: &str = "cargo bench -p leasehold-benches --bench replicas";
 const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/replicas/results.md");
@@ -41,65 +45,52 @@ fn main() -> Result<()> {
     }
     let mut page = Page::new("Results of the `replicas` benchmark", COMMAND)?;
     let primary = Server::start()?;
-    let port = primary.port().to_string();
-    let _replica = Server::start_with(["--replicaof", "127.0.0.1", &port])?;
-    wait_for_replica(&primary)?;
-    let sentinel = Server::start_sentinel(&format!("sentinel monitor main 127.0.0.1 {port} 1"))?;
-
     let relay = Relay::start()?;
     relay.set_delay(ROUND_TRIP);
-    let to_sentinel = Link::new(Some(&relay), slice::from_ref(&sentinel), 1)?;
     let to_primary = Link::new(Some(&relay), slice::from_ref(&primary), 1)?;
-    let relayed_port = port_of(&to_primary.urls[0])?;
-    let builder = Client::builder()
-        .sentinel("main", &to_sentinel.urls)
-        .address_mapping(move |host, _| (host.to_owned(), relayed_port));
+    let sentinel = Sentinel::start(&primary, &to_primary, &relay)?;
+    let through_sentinel = sentinel.builder;
+    let one_address = Client::builder().url(&to_primary.urls[0]);
 
     let mut rows = Vec::new();
-    for (threads, target) in TARGETS {
-        let mut rounds = Vec::new();
-        for _ in 0..ROUNDS {
-            let waiting = measure_rate(builder.clone(), threads)?;
-            let not_waiting = measure_rate(builder.clone().min_replicas(0), threads)?;
-            rounds.push((waiting / not_waiting, waiting, not_waiting));
+    for (topology, builder) in [("Sentinel", through_sentinel), ("One address", one_address)] {
+        for (threads, target) in TARGETS {
+            let (waiting, not_waiting) = median_round(&builder, threads)?;
+            rows.push([
+                topology.to_owned(),
+                threads.to_string(),
+                format!("{waiting:.0}"),
+                format!("{not_waiting:.0}"),
+            ]);
+            let label = format!("{topology}: rate against `min_replicas(0)`, threads: {threads}");
+            page.target(label, waiting / not_waiting, AtLeast(target));
         }
-        rounds.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let (ratio, waiting, not_waiting) = rounds[ROUNDS / 2];
-        rows.push([
-            threads.to_string(),
-            format!("{waiting:.0}"),
-            format!("{not_waiting:.0}"),
-        ]);
-        let label = format!("Rate against `min_replicas(0)`, threads: {threads}");
-        page.target(label, ratio, AtLeast(target));
     }
     page.table(
         "Waiting for a replica",
         &format!(
-            "Each thread of a Sentinel client locks and unlocks its own mutex over a {} ms \
-            link. The replica is\nbeside the primary. Of {ROUNDS} rounds, each row shows the one with \
-            the median ratio.", ROUND_TRIP.as_millis()
+            "Each thread of a client locks and unlocks its own mutex over a {} ms link. The \
+            replica is beside\nthe primary. Of {ROUNDS} rounds, each row shows the one with the \
+            median ratio.",
+            ROUND_TRIP.as_millis()
         ),
-        ["Threads", "Locks/s", "With `min_replicas(0)`"],
+        ["Topology", "Threads", "Locks/s", "With `min_replicas(0)`"],
         rows,
     );
     page.finish(RESULTS, true)
 }
 
-fn wait_for_replica(primary: &Server) -> Result<()> {
-    let mut commands = redis::pipe();
-    commands.set("probe", 1).ignore();
-    commands.cmd("WAIT").arg(1).arg(60_000);
-    let mut connection = redis::Client::open(primary.url())?.get_connection()?;
-    match commands.query(&mut connection)? {
-        (1,) => Ok(()),
-        _ => Err("the replica has not connected".into()),
+/// Returns the rates with the default settings and with `min_replicas(0)`, from the round with the
+/// median ratio.
+fn median_round(builder: &ClientBuilder, threads: usize) -> Result<(f64, f64)> {
+    let mut rounds = Vec::new();
+    for _ in 0..ROUNDS {
+        let waiting = measure_rate(builder.clone(), threads)?;
+        let not_waiting = measure_rate(builder.clone().min_replicas(0), threads)?;
+        rounds.push((waiting, not_waiting));
     }
-}
-
-fn port_of(url: &str) -> Result<u16> {
-    let (_, port) = url.rsplit_once(':').ok_or("no port")?;
-    Ok(port.trim_end_matches('/').parse()?)
+    rounds.sort_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
+    Ok(rounds[ROUNDS / 2])
 }
 
 /// Returns how often in a second `threads` threads of a new client lock and unlock their own mutexes.
