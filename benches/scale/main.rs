@@ -1,18 +1,27 @@
 //! Measures how the cost of each operation grows with the size of a workload.
 //!
-//! Each scenario runs at a usual size, and at 10 and 100 times that. Arguments of the form
-//! `SCENARIO` or `SCENARIO/OPERATION` select a part, such as `cooldowns/available_permits`. A run
-//! without any writes `results.md`.
+//! Each scenario but `backlog` runs at a usual size, and at 10 and 100 times that. Arguments of the
+//! form `SCENARIO` or `SCENARIO/OPERATION` select a part, such as `cooldowns/available_permits`. A
+//! run without any writes `results.md`.
 
+mod backlog;
 mod crowds;
 mod fill;
 #[path = "../shared/goal.rs"]
 mod goal;
+#[allow(dead_code, reason = "shared with the `peers` benchmark")]
+#[path = "../peers/link.rs"]
+mod link;
 mod meter;
 #[path = "../shared/page.rs"]
 mod page;
+#[allow(dead_code, reason = "shared with the `peers` benchmark")]
+#[path = "../peers/protocol.rs"]
+mod protocol;
 mod questions;
 mod report;
+#[path = "../shared/sentinel.rs"]
+mod sentinel;
 
 use std::env;
 
@@ -121,26 +130,31 @@ fn main() -> Result {
     limit.current = limit.maximum;
     setrlimit(Resource::Nofile, limit)?;
 
-    let names = SCENARIOS.map(|scenario| scenario.name);
+    let mut names = SCENARIOS.map(|scenario| scenario.name).to_vec();
+    names.push("backlog");
     let mut filters: Vec<_> = env::args().skip(1).filter(|arg| arg != "--bench").collect();
     let is_complete = filters.is_empty();
     if is_complete {
-        filters.extend(names.map(String::from));
+        filters.extend(names.iter().map(|&name| name.to_owned()));
     }
     let mut selected = Vec::new();
     for filter in &filters {
         let (name, operation) = filter.split_once('/').unwrap_or((filter, ""));
-        let Some(scenario) = SCENARIOS.iter().find(|scenario| scenario.name == name) else {
+        if !names.contains(&name) {
             return Err(
                 format!("unknown scenario {name}; choose from {}", names.join(", ")).into(),
             );
-        };
-        selected.push((scenario, operation));
+        }
+        selected.push((name, operation));
     }
 
     let mut page = Page::new("Results of the `scale` benchmark", COMMAND)?;
-    for (scenario, operation) in selected {
-        page.run(scenario.name, |page| measure(page, scenario, operation));
+    for (name, operation) in selected {
+        let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name);
+        page.run(name, |page| match scenario {
+            Some(scenario) => measure(page, scenario, operation),
+            None => backlog::measure(page, operation),
+        });
     }
     page.finish(RESULTS, is_complete)
 }
