@@ -127,19 +127,6 @@ pub(crate) trait Acquirer<S: AcquireSpec> {
     /// Makes the next attempt a blocked claim. Returns `false` if no connection is available.
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool;
 
-    /// Whether a blocked claim could take a pipeline, and would not have to open or test its
-    /// connection first.
-    fn is_connected_for_blocking(&self, _: &Keys, _: Budget) -> bool {
-        false
-    }
-
-    /// Returns the pipeline that goes with the blocked claim that has been prepared, if this
-    /// deployment has one. Its cleanups are sent before the block, and its other requests run after
-    /// it.
-    fn claim_pipeline(&mut self) -> Option<&mut Pipeline> {
-        None
-    }
-
     /// Whether a refused attempt needs a rollback even if it has not joined the queue.
     fn refusal_needs_rollback(&self) -> bool;
 

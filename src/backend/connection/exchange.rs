@@ -349,30 +349,25 @@ impl Connection {
             .collect()
     }
 
-    /// Writes a pipeline that contains a blocking command. The caller must then
-    /// [read](Self::read_pipelined) every reply.
-    pub(crate) fn begin_blocking(
+    /// Like [`send_batch`](Self::send_batch), for a blocking command and any behind it.
+    pub(crate) fn send_blocking<const N: usize>(
         &mut self,
-        requests: &[u8],
+        requests: [Vec<u8>; N],
         budget: Budget,
-    ) -> Result<(), Failure> {
-        let result = self.begin(requests, budget);
-        // The server delays the replies on purpose, so do not record the wait as latency.
+    ) -> [Result<Value, Failure>; N] {
+        let mut fatal = self.begin(&requests.concat(), budget).err();
+        // The server delays this reply on purpose, so do not record the wait as latency.
         self.sent_at = None;
-        result
+        requests.map(|_| self.read_pipelined(&mut fatal))
     }
 
     /// Reads one reply of a pipeline.
     ///
     /// A failure that closes the socket is stored in `fatal`, and becomes the result of the
     /// remaining requests.
-    pub(crate) fn read_pipelined(&mut self, fatal: &mut Option<Failure>) -> Result<Value, Failure> {
+    fn read_pipelined(&mut self, fatal: &mut Option<Failure>) -> Result<Value, Failure> {
         if let Some(failure) = fatal {
             return Err(failure.clone());
-        }
-        if self.is_broken {
-            // An earlier reply was malformed, so the next one may belong to another request.
-            return Err(Failure::closed(&self.address()));
         }
         let reply = self.read();
         if let Err(failure) = &reply

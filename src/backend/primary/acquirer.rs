@@ -21,16 +21,9 @@ pub(crate) struct PrimaryAcquirer<'a, S: AcquireSpec> {
     /// How far a pipeline has taken the next attempt.
     progress: Progress<'a, AcquireReply<S::Reply>>,
     /// Set if the next attempt is a blocked claim.
-    blocking: Option<Box<Claim>>,
+    blocking: Option<Box<(Arc<Node>, BlockingConnection)>>,
     /// Set if too few replicas have acknowledged the last attempt's grant.
     shortfall: Option<Shortfall>,
-}
-
-/// A blocked claim that has yet to be sent.
-struct Claim {
-    node: Arc<Node>,
-    connection: BlockingConnection,
-    pipeline: Pipeline,
 }
 
 impl<'a, S: AcquireSpec> PrimaryAcquirer<'a, S> {
@@ -64,14 +57,14 @@ impl<'a, S: AcquireSpec> PrimaryAcquirer<'a, S> {
         replicas.is_some_and(|replicas| replicas.is_in_doubt())
     }
 
-    fn connect_for_blocking(&self, keys: &Keys, budget: Budget) -> Option<Claim> {
+    fn connect_for_blocking(
+        &self,
+        keys: &Keys,
+        budget: Budget,
+    ) -> Option<(Arc<Node>, BlockingConnection)> {
         let node = self.primaries.recent_primary(keys, budget)?;
         let connection = node.blocking.try_get(budget)?.open(budget)?;
-        Some(Claim {
-            node,
-            connection,
-            pipeline: Pipeline::eager(),
-        })
+        Some((node, connection))
     }
 }
 
@@ -119,14 +112,9 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
     ) -> Result<AcquireReply<S::Reply>, Failure> {
         let hold = leave_to_waiter(&mut self.shortfall);
         if let Some(blocking) = self.blocking.take() {
-            let Claim {
-                node,
-                connection,
-                mut pipeline,
-            } = *blocking;
+            let (node, connection) = *blocking;
             let judge = Judge::new(self.primaries, &node);
-            let outbox = &mut pipeline.outbox;
-            match connection.claim(acquire, &acquire.wake_key(), || true, outbox, budget) {
+            match connection.claim(acquire, &acquire.wake_key(), || true, budget) {
                 // The ordinary path deals with a missing script or a redirect.
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
                 result => return judge.accept_command(acquire, result?, hold),
@@ -145,16 +133,6 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool {
         self.blocking = self.connect_for_blocking(keys, budget).map(Box::new);
         self.blocking.is_some()
-    }
-
-    fn is_connected_for_blocking(&self, keys: &Keys, budget: Budget) -> bool {
-        let node = self.primaries.cached_primary(keys);
-        let connection = node.and_then(|node| node.blocking.try_get(budget));
-        connection.is_some_and(|mut connection| connection.is_ready())
-    }
-
-    fn claim_pipeline(&mut self) -> Option<&mut Pipeline> {
-        self.blocking.as_mut().map(|claim| &mut claim.pipeline)
     }
 
     fn refusal_needs_rollback(&self) -> bool {

@@ -33,7 +33,7 @@ use crate::backend::budget::{Budget, Timeouts};
 use crate::backend::config::NodeConfig;
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::follow_up::{FollowUp, Hazard, Origin, follow_up};
-use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node, Outbox};
+use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node};
 use crate::backend::pipeline::{PendingReply, Pipeline};
 use crate::error::Delivery;
 use crate::protocol::{
@@ -468,8 +468,7 @@ impl Voter {
         // 3. The `BLPOP` times out, and the claim finds the lock free.
         let is_queued = || self.owners.lock().contains_key(&request.acquire.owner);
         if let Some(connection) = connection.open(budget) {
-            let outbox = &mut Outbox::default();
-            match connection.claim(&request, &request.wake_key(), is_queued, outbox, budget) {
+            match connection.claim(&request, &request.wake_key(), is_queued, budget) {
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
                 result => return on_vote(result.map(|reply| reply.value)),
             }

@@ -31,7 +31,7 @@ impl<'a> Rollbacks<'a> {
         call: &'a Call,
         leftovers: Vec<Leftover>,
         cutoff: Option<Instant>,
-        pipeline: &mut Pipeline,
+        mut pipeline: Pipeline,
     ) -> Self {
         let is_outage = leftovers
             .iter()
@@ -39,7 +39,7 @@ impl<'a> Rollbacks<'a> {
         let budget = budget(client, call, is_outage, cutoff);
         let store = client.backend.store();
         let begin = |leftover: Leftover| {
-            let reply = store.begin_cleanup(&leftover.rollback, budget, pipeline);
+            let reply = store.begin_cleanup(&leftover.rollback, budget, &mut pipeline);
             (reply, leftover)
         };
         Self {

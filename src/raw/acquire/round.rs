@@ -9,9 +9,6 @@
 //!
 //! A grant that is rolled back never gets a guard. It therefore emits no event and starts no
 //! cooldown, and the next holder sees the predecessor that this one would have seen.
-//!
-//! If the wait is a blocked claim, new attempts at the later mutexes follow it, and run only once
-//! the block has ended. If the claim is refused, they are rolled back like the first ones.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -20,23 +17,17 @@ use super::call::Call;
 use super::rollback::{Leftover, Rollbacks};
 use super::waiter::Waiter;
 use crate::backend::Failure;
-use crate::backend::pipeline::Pipeline;
+use crate::backend::pipeline::{Pipeline, begin_all};
 use crate::protocol::MutexSpec;
 use crate::raw::client::ClientInner;
 use crate::raw::local_queue::Turn;
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 
-/// Yields the result of each mutex in order, and ends early if a wait has left the later ones
-/// without an attempt.
-///
+/// Yields the result of each mutex in order, and ends after the first that has had to wait.
 /// Dropping it rolls back the attempts that are left, and waits for all of its rollbacks.
 pub(super) struct Round<'a> {
     client: &'a ClientInner,
     call: &'a Call,
-    turn: &'a Turn,
-    /// The mutexes whose turn has not come yet.
-    later: &'a [AcquireRequest],
-    /// Has an attempt for each of `later`, or is empty.
     waiters: VecDeque<Waiter<'a, MutexSpec>>,
     /// What the mutex that has failed needs to have rolled back.
     failed: Option<Leftover>,
@@ -53,59 +44,40 @@ impl<'a> Round<'a> {
         call: &'a Call,
         turn: &'a Turn,
     ) -> Self {
-        let mut round = Self {
+        let mut waiters = begin_all(requests, |request, pipeline| {
+            let mut waiter = Waiter::new(client, request, MutexSpec, call, turn);
+            waiter.begin(pipeline);
+            waiter
+        });
+        waiters.iter_mut().for_each(Waiter::advance);
+        Self {
             client,
             call,
-            turn,
-            later: requests,
-            waiters: VecDeque::new(),
+            waiters: waiters.into(),
             failed: None,
             cutoff: call.cutoff(),
             rollbacks: Vec::new(),
-        };
-        round.begin_attempts(&mut Pipeline::new(requests.len()));
-        round.waiters.iter_mut().for_each(Waiter::advance);
-        round
-    }
-
-    fn begin_attempts(&mut self, pipeline: &mut Pipeline) {
-        for request in self.later {
-            let mut waiter = Waiter::new(self.client, request, MutexSpec, self.call, self.turn);
-            waiter.begin(pipeline);
-            self.waiters.push_back(waiter);
         }
     }
 
     /// Ends the round, and sends the rollbacks of its attempts without waiting for their replies.
     pub(super) fn abandon(&mut self) {
-        self.begin_rollbacks(&mut Pipeline::eager());
-    }
-
-    fn begin_rollbacks(&mut self, pipeline: &mut Pipeline) {
         let later = self.waiters.drain(..).filter_map(Waiter::withdraw);
         let leftovers: Vec<_> = self.failed.take().into_iter().chain(later).collect();
         if !leftovers.is_empty() {
+            let pipeline = Pipeline::eager();
             let rollbacks =
                 Rollbacks::begin(self.client, self.call, leftovers, self.cutoff, pipeline);
             self.rollbacks.push(rollbacks);
         }
     }
 
-    /// Prepares for a wait, which is a blocked claim if it has a `claim_pipeline`.
-    ///
-    /// The first wait overlaps with the rollbacks, whose replies would only delay a handoff. Any
-    /// that has failed goes to the background worker before the second, so it cannot cause a
-    /// deadlock. A claim that follows a pause is such a second wait, so its attempts cannot overtake
-    /// the rollbacks.
-    fn before_retry(&mut self, claim_pipeline: Option<&mut Pipeline>) {
+    /// Prepares for a wait. The first wait overlaps with the rollbacks, whose replies would only
+    /// delay a handoff. Any that has failed goes to the background worker before the second, so it
+    /// cannot cause a deadlock.
+    fn before_retry(&mut self) {
         self.rollbacks.clear();
-        match claim_pipeline {
-            Some(pipeline) => {
-                self.begin_rollbacks(pipeline);
-                self.begin_attempts(pipeline);
-            }
-            None => self.abandon(),
-        }
+        self.abandon();
     }
 }
 
@@ -114,11 +86,10 @@ impl Iterator for Round<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut waiter = self.waiters.pop_front()?;
-        self.later = &self.later[1..];
         // What the call has seen so far concerns the earlier mutexes.
         self.call.seen.take();
         self.cutoff = self.call.cutoff();
-        let result = waiter.acquire(|pipeline| self.before_retry(pipeline));
+        let result = waiter.acquire(|| self.before_retry());
         if result.is_err() {
             self.failed = waiter.leftover();
         }

@@ -1,4 +1,4 @@
-//! The attempts at the later mutexes of a set follow a blocked claim on its connection.
+//! A set that waits with a blocked claim leaves its later mutexes alone meanwhile.
 
 use std::marker::PhantomData;
 use std::thread::JoinHandle;
@@ -43,7 +43,7 @@ fn finish(caller: Caller) -> TestResult {
 #[case::replicated(PhantomData::<Replicated>)]
 #[case::sentinel(PhantomData::<Sentinel>)]
 #[case::cluster(PhantomData::<Cluster>)]
-fn release_grants_the_rest_of_the_set_without_another_request<T: Topology>(
+fn later_mutexes_stay_free_if_the_caller_freezes_during_its_claim<T: Topology>(
     #[case] _topology: PhantomData<T>,
 ) -> TestResult {
     let topology = T::start();
@@ -52,14 +52,15 @@ fn release_grants_the_rest_of_the_set_without_another_request<T: Topology>(
     let holder = direct.mutex("job").lock()?;
     let (caller, resume) = stop_at_block(proxy, || spawn_lock(&client, &SET, Wait::default()));
     wait_until_unlocked(&direct, &LATER);
-    proxy.reset_counts();
     holder.unlock()?;
+    // The client cannot act on a reply that it does not get, just as if it were frozen.
+    let frozen = proxy.always(runs_on("acquire", "job"), WithholdReply);
     drop(resume);
-    let guard = join_thread(caller)?;
-    assert_eq!(proxy.count(is_acquire), 0);
-    assert_eq!(proxy.count(is_rollback), 0);
-    assert_eq!(proxy.count(named("WAIT")), T::COMMANDS - 1);
-    Ok(guard.leases().iter().try_for_each(|lease| lease.verify())?)
+    assert!(frozen.wait_hit(TIMEOUT));
+    assert!(direct.mutex("job").is_locked()?);
+    direct.multi_mutex(LATER).try_lock()?.unlock()?;
+    frozen.remove();
+    finish(caller)
 }
 
 /// Returns a client that is subscribed already, and so blocks right after its first refusal.
@@ -125,20 +126,6 @@ fn later_mutexes_are_freed_while_the_blocking_connection_is_tested() -> TestResu
 }
 
 #[test]
-fn later_mutexes_are_freed_again_if_the_block_times_out() -> TestResult {
-    let redis = ProxiedServer::start();
-    let holder = hold_job(&redis);
-    let rollbacks = redis.watch(runs_on("rollback", "latest"));
-    let caller = spawn_lock(&remote_client(&redis), &SET, Wait::default());
-    assert!(rollbacks.wait_hits(2, TIMEOUT));
-    wait_until_unlocked(&redis.direct_client(), &LATER);
-    holder.unlock()?;
-    finish(caller)?;
-    assert_eq!(blocks(&redis.proxy), 1);
-    Ok(())
-}
-
-#[test]
 fn caller_waits_for_a_later_mutex_that_was_taken_during_the_block() -> TestResult {
     let redis = ProxiedServer::start();
     let (holder, direct) = (hold_job(&redis), redis.direct_client());
@@ -158,7 +145,7 @@ fn caller_waits_for_a_later_mutex_that_was_taken_during_the_block() -> TestResul
 }
 
 #[test]
-fn cancellation_rolls_back_every_grant_behind_the_block() -> TestResult {
+fn cancellation_during_the_block_leaves_nothing_held() -> TestResult {
     let redis = ProxiedServer::start();
     let (holder, token) = (hold_job(&redis), CancellationToken::new());
     let (client, wait) = (remote_client(&redis), Wait::default().cancelled_by(&token));
@@ -169,38 +156,6 @@ fn cancellation_rolls_back_every_grant_behind_the_block() -> TestResult {
     assert_err(join_thread(caller), Cancelled);
     assert!(client.flush(TIMEOUT));
     finish(spawn_lock(&redis.direct_client(), &SET, Wait::immediate()))
-}
-
-#[rstest]
-fn attempt_behind_the_claim_is_retried_after_a_fault(
-    #[values(Reject, DisconnectBeforeRequest, DisconnectBeforeReply)] fault: Action,
-) -> TestResult {
-    let redis = ProxiedServer::start();
-    let (holder, client) = (hold_job(&redis), remote_client(&redis));
-    let (caller, resume) =
-        stop_at_block(&redis.proxy, || spawn_lock(&client, &SET, Wait::default()));
-    holder.unlock()?;
-    let fault = redis.proxy.once(runs_on("acquire", "later"), fault);
-    drop(resume);
-    finish(caller)?;
-    assert_eq!(fault.hits(), 1);
-    Ok(())
-}
-
-#[test]
-fn attempts_behind_the_claim_are_resent_if_the_script_is_missing() -> TestResult {
-    let redis = ProxiedServer::start();
-    let (holder, client) = (hold_job(&redis), remote_client(&redis));
-    let (caller, resume) =
-        stop_at_block(&redis.proxy, || spawn_lock(&client, &SET, Wait::default()));
-    wait_until_unlocked(&redis.direct_client(), &LATER);
-    holder.unlock()?;
-    redis.query::<()>("SCRIPT FLUSH");
-    redis.proxy.reset_counts();
-    drop(resume);
-    finish(caller)?;
-    assert_eq!(redis.proxy.count(is_rollback), 0);
-    Ok(())
 }
 
 #[test]

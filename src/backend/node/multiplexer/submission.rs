@@ -56,7 +56,7 @@ pub(super) struct Submission {
 type OnReply = Box<dyn FnOnce(&Request, &Endpoint, Result<Value, Failure>) -> Finished + Send>;
 
 /// Takes the result of a `WAIT`, and reports a reply that counts only if that has succeeded.
-pub(crate) type OnReplicated = Box<dyn FnOnce(Result<Option<Acks>, Failure>) + Send>;
+pub(super) type OnReplicated = Box<dyn FnOnce(Result<Option<Acks>, Failure>) + Send>;
 
 /// What is left to do after a submission has been given its reply.
 pub(super) enum Finished {

@@ -65,18 +65,14 @@ impl<S: AcquireSpec> Waiter<'_, S> {
 
     pub(super) fn roll_back(&self) {
         if let Some(leftover) = self.leftover() {
-            let leftovers = vec![leftover];
-            let mut pipeline = Pipeline::new(1);
-            let rollbacks = Rollbacks::begin(
+            let pipeline = Pipeline::new(1);
+            drop(Rollbacks::begin(
                 self.client,
                 self.call,
-                leftovers,
+                vec![leftover],
                 self.cutoff,
-                &mut pipeline,
-            );
-            // This sends the rollback, and then waits for its reply.
-            drop(pipeline);
-            drop(rollbacks);
+                pipeline,
+            ));
         }
     }
 

@@ -86,17 +86,14 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     /// in the queue would delay the next waiter, because the server reserves the lock for the head
     /// of the queue.
     pub(super) fn run(mut self) -> Result<Admission<Acquisition, S::Done>, Failure> {
-        self.acquire(|_| ()).inspect_err(|_| self.roll_back())
+        self.acquire(|| ()).inspect_err(|_| self.roll_back())
     }
 
-    /// Waits for the lock. After an error, the caller must roll back the
-    /// [`leftover`](Self::leftover).
-    ///
-    /// `before_retry` is called before anything waits for the holder, which is before each pause and
-    /// before a blocked claim. For a claim, it gets its [pipeline](Acquirer::claim_pipeline).
+    /// Waits for the lock, and calls `before_retry` whenever an attempt has not got it and another
+    /// will follow. After an error, the caller must roll back the [`leftover`](Self::leftover).
     pub(super) fn acquire(
         &mut self,
-        before_retry: impl FnMut(Option<&mut Pipeline>),
+        before_retry: impl FnMut(),
     ) -> Result<Admission<Acquisition, S::Done>, Failure> {
         self.cutoff = self.call.cutoff();
         let admission = self.repeat_attempts(before_retry)?;
@@ -109,7 +106,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
 
     fn repeat_attempts(
         &mut self,
-        mut before_retry: impl FnMut(Option<&mut Pipeline>),
+        mut before_retry: impl FnMut(),
     ) -> Result<Admission<Acquisition, S::Done>, Failure> {
         let clock = &self.client.context.clock;
         loop {

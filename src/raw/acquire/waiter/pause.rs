@@ -4,7 +4,6 @@
 use std::time::{Duration, Instant};
 
 use super::Waiter;
-use crate::backend::pipeline::Pipeline;
 use crate::backend::{Budget, Failure, Wakeup};
 use crate::error::Result;
 use crate::protocol::{AcquireSpec, Busy, Mode, Occupant};
@@ -18,7 +17,7 @@ impl<S: AcquireSpec> Waiter<'_, S> {
     pub(super) fn wait(
         &mut self,
         setback: Setback,
-        mut before_retry: impl FnMut(Option<&mut Pipeline>),
+        before_retry: impl FnOnce(),
     ) -> Result<(), Failure> {
         // Redlock's nodes can split their votes so that nobody wins. A caller that does not wait
         // then tries again a few times, because all contenders would otherwise report a free lock
@@ -27,7 +26,7 @@ impl<S: AcquireSpec> Waiter<'_, S> {
             && !self.call.deadline.has_passed(Instant::now())
             && self.can_retry_at(Instant::now() + pause)
         {
-            before_retry(None);
+            before_retry();
             self.recv(Instant::now() + pause)?;
             return Ok(());
         }
@@ -36,17 +35,7 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         let action = self.state.on(setback, give_up_at, Instant::now());
         if action != Action::GiveUp {
             call.check_cancelled()?;
-            // The cleanups may wait for a claim's pipeline only if that is about to be sent.
-            let blocks_at_once = matches!(action, Action::Pause(_))
-                && self.is_next()
-                && self.blocked_claim == BlockedClaim::Announced
-                && self
-                    .acquirer
-                    .is_connected_for_blocking(&self.request.keys, self.budget())
-                && self.prepare_to_block();
-            if !blocks_at_once {
-                before_retry(None);
-            }
+            before_retry();
         }
         let delay = match action {
             Action::Pause(delay) => delay,
@@ -67,9 +56,6 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         if call.deadline.has_passed(Instant::now()) {
             return Err(call.give_up());
         }
-        if let Some(pipeline) = self.acquirer.claim_pipeline() {
-            before_retry(Some(pipeline));
-        }
         Ok(())
     }
 
@@ -87,21 +73,14 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         self.call.seen.borrow().refusal().cloned()
     }
 
-    fn is_next(&self) -> bool {
-        self.refusal().as_ref().is_some_and(awaits_only_a_release)
-    }
-
     /// Sleeps for at most `delay`. Returns `Next` only after preparing a blocked claim.
     ///
     /// `Next` says that this waiter is next in line, while somebody else still holds
     /// the lock. An ordinary attempt would be refused, so it goes back to sleep if it cannot block.
     fn sleep(&mut self, delay: Duration) -> Result<Option<Wakeup>> {
-        if self.blocked_claim == BlockedClaim::Ready {
-            return Ok(Some(Wakeup::Next));
-        }
         let is_subscribed = self.client.backend.is_subscribed(&self.request.keys);
         let until = Instant::now() + self.shorten(delay, is_subscribed);
-        let mut wakeup = if self.is_next() {
+        let mut wakeup = if self.refusal().as_ref().is_some_and(awaits_only_a_release) {
             Some(Wakeup::Next)
         } else {
             self.recv(until)?
