@@ -297,71 +297,26 @@ fn serial_confirmed_writes_survive_ten_failovers() -> TestResult {
     })
 }
 
-/// How an acquire reaches the server.
-#[derive(Clone, Copy, Debug)]
-enum Route {
-    Direct,
-    Multiplexed,
-    BlockedClaim,
-}
-
-/// Starts a call to `lock`, which the old primary grants. Removing the rule delivers the reply.
-fn withhold_grant(
-    failover: &Failover,
-    route: Route,
-) -> TestResult<(Client, JoinHandle<Result<Lease>>, RuleHandle)> {
-    let proxy = &failover.old_proxy;
-    let client = match route {
-        Route::Multiplexed => failover.patient_client(1),
-        Route::Direct | Route::BlockedClaim => failover.patient_client(2),
-    };
+/// The slot map may still list the old primary when that redirects the client to the new one.
+#[test]
+fn grant_does_not_count_after_a_redirect_to_the_new_primary() -> TestResult {
+    let failover = Failover::start(Cluster, 0);
+    let client = failover.patient_client(2);
     // Loads the scripts, so that the withheld reply is not `NOSCRIPT`.
     probe(&client, LOCK)?;
+    let grant = failover.old_proxy.once(is_acquire, Action::WithholdReply);
     let mutex = client.mutex(LOCK);
-    let lock = || thread::spawn(move || Ok(mutex.lock()?.lease().clone()));
-    let (call, grant) = match route {
-        Route::Direct => {
-            let grant = proxy.once(is_acquire, Action::WithholdReply);
-            (lock(), grant)
-        }
-        Route::Multiplexed => {
-            let occupied = failover.occupy_connection(&client);
-            let grant = proxy.once(is_acquire, Action::WithholdReply);
-            let call = lock();
-            assert!(grant.wait_hit(TIMEOUT));
-            occupied.remove();
-            (call, grant)
-        }
-        Route::BlockedClaim => {
-            // Claims are blocked only on a slow link.
-            proxy.set_latency(ms(2));
-            let holder = failover.builder().ttl(LONG_TTL).build()?;
-            let guard = Mutex::new(Some(holder.mutex(LOCK).lock()?.into_sendable()));
-            let release = move |request: &Request| {
-                let is_claim = request.name() == "BLPOP";
-                if is_claim {
-                    drop(guard.lock().take());
-                }
-                is_claim
-            };
-            let grant = proxy.once(release, Action::WithholdReply);
-            (lock(), grant)
-        }
-    };
+    let call = thread::spawn(move || Ok(mutex.lock()?.lease().clone()));
     assert!(grant.wait_hit(TIMEOUT));
-    let observer = failover.builder().build()?.mutex(LOCK);
-    eventually("the old primary grants the lock", || {
-        !observer.inspect().unwrap().holders.is_empty()
-    });
-    Ok((client, call, grant))
-}
+    failover.wait_for_replication();
+    // A primary that has just replied gets the next request without a refresh of the slot map.
+    let read = || client.shared_value::<u8>(PROBE).get();
+    read()?;
+    failover
+        .new_primary()
+        .query::<()>("CLUSTER FAILOVER TAKEOVER");
+    failover.use_new_primary(read);
 
-/// Lets a rival take the lock on the new primary, and then delivers the old primary's grant.
-fn assert_grant_does_not_count(
-    failover: &Failover,
-    call: JoinHandle<Result<Lease>>,
-    grant: &RuleHandle,
-) -> TestResult {
     // Deleting the lock has the same effect as a grant that was never replicated.
     assert!(delete(&mut failover.new_primary().connection(), LOCK));
     let rival = LockType::Mutex.of(&failover.builder().build()?, LOCK);
@@ -375,44 +330,6 @@ fn assert_grant_does_not_count(
     assert!(!call.is_finished(), "two holders: {:?}", call.join());
     assert_handoff(guard, call)?;
     Ok(())
-}
-
-#[rstest]
-#[case::sentinel_direct(Sentinel, Route::Direct)]
-#[case::cluster_multiplexed(Cluster, Route::Multiplexed)]
-#[case::sentinel_blocked(Sentinel, Route::BlockedClaim)]
-#[ignore = "long tier"]
-#[case::sentinel_multiplexed(Sentinel, Route::Multiplexed)]
-#[ignore = "long tier"]
-#[case::cluster_blocked(Cluster, Route::BlockedClaim)]
-#[ignore = "long tier"]
-#[case::cluster_direct(Cluster, Route::Direct)]
-fn grant_of_a_replaced_primary_does_not_count(
-    #[case] kind: Kind,
-    #[case] route: Route,
-) -> TestResult {
-    let failover = Failover::start(kind, 0);
-    let (client, call, grant) = withhold_grant(&failover, route)?;
-    failover.replace_primary()?;
-    // `get` uses the pool, so it does not queue behind a multiplexed grant.
-    failover.use_new_primary(|| client.shared_value::<u8>(PROBE).get());
-    assert_grant_does_not_count(&failover, call, &grant)
-}
-
-/// The slot map may still list the old primary when that redirects the client to the new one.
-#[test]
-fn grant_does_not_count_after_a_redirect_to_the_new_primary() -> TestResult {
-    let failover = Failover::start(Cluster, 0);
-    let (client, call, grant) = withhold_grant(&failover, Route::Direct)?;
-    failover.wait_for_replication();
-    // A primary that has just replied gets the next request without a refresh of the slot map.
-    let read = || client.shared_value::<u8>(PROBE).get();
-    read()?;
-    failover
-        .new_primary()
-        .query::<()>("CLUSTER FAILOVER TAKEOVER");
-    failover.use_new_primary(read);
-    assert_grant_does_not_count(&failover, call, &grant)
 }
 
 /// Acquires `LOCK`, and returns a function that commits a transaction under it on any thread.

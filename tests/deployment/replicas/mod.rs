@@ -3,4 +3,6 @@
 mod bad_replicas;
 mod failovers;
 mod rules;
+mod shard;
+mod table;
 mod traffic;

@@ -143,15 +143,6 @@ fn renewals_and_releases_do_not_queue_behind_a_wait() -> TestResult {
     Ok(callers.into_iter().try_for_each(join_thread)?)
 }
 
-#[test]
-fn zero_turns_waiting_off() -> TestResult {
-    let servers = Deployment::start();
-    let client = servers.builder().min_replicas(0).build()?;
-    commit(&client.mutex("job").lock()?)?;
-    assert_eq!(servers.proxy.count(named("WAIT")), 0);
-    Ok(())
-}
-
 #[rstest]
 fn either_list_of_replicas_is_enough(#[values(false, true)] only_announced: bool) -> TestResult {
     let servers = Deployment::start();

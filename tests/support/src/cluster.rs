@@ -5,7 +5,7 @@ use std::ops::Range;
 use crate::prelude::*;
 
 pub const SLOTS: u16 = 16_384;
-const BUS_PORT_OFFSET: u16 = 10_000;
+pub const BUS_PORT_OFFSET: u16 = 10_000;
 
 /// Assigns `slots` to a node and makes it announce `port`.
 pub fn assign_slots(node: &mut Connection, port: u16, slots: Range<u16>) {

@@ -68,7 +68,11 @@ impl Forwarder {
     }
 
     pub fn switch_to(&self, server: &Server) {
-        self.target.store(server.port(), Ordering::SeqCst);
+        self.switch_to_port(server.port());
+    }
+
+    pub fn switch_to_port(&self, port: u16) {
+        self.target.store(port, Ordering::SeqCst);
     }
 
     pub fn port(&self) -> u16 {

@@ -1,0 +1,58 @@
+//! Runs every rule about replicas and failovers against every way of sending a request.
+//!
+//! A new rule is a function in `rules`, and a row of [`every_rule`]. A new way of sending is a
+//! function in `ways`, and a row of [`WAYS`].
+
+// A row's `ignore` can repeat that of its test.
+#![allow(unused_attributes)]
+
+mod rules;
+mod trial;
+mod ways;
+
+use rstest::rstest;
+use rstest_reuse::{apply, template};
+use test_support::prelude::*;
+
+use self::ways::{WAYS, Way};
+use super::shard::{Discovery, Shard};
+
+type Rule = fn(&Arc<Shard>, &Way);
+
+#[template]
+#[rstest]
+#[case::replica(rules::replica_has_what_is_confirmed)]
+#[ignore = "long tier"]
+#[case::slow_replica(rules::slow_replica_is_awaited)]
+#[ignore = "long tier"]
+#[case::dead_replica(rules::dead_replica_fails_no_call)]
+#[ignore = "long tier"]
+#[case::forbidden_wait(rules::forbidden_wait_fails_no_call)]
+#[ignore = "long tier"]
+#[case::zero(rules::zero_turns_waiting_off)]
+#[case::lost_reply(rules::lost_reply_repeats_no_commit)]
+#[ignore = "long tier"]
+#[case::lost_wait(rules::lost_wait_confirms_nothing)]
+#[case::promotion(rules::promotion_voids_what_the_replica_lacks)]
+#[ignore = "long tier"]
+#[case::death(rules::death_voids_what_the_replica_lacks)]
+#[case::former_primary(rules::reply_of_a_known_former_primary_is_void)]
+#[ignore = "long tier"]
+#[case::rejection(rules::rejected_request_follows_the_failover)]
+fn every_rule(#[case] rule: Rule) {}
+
+/// Gives each way its own servers, and a thread whose name labels its panic.
+fn run_every_way(rule: Rule, discovery: Discovery) {
+    for_each(&WAYS, |way| rule(&Arc::new(Shard::start(discovery)), way));
+}
+
+#[apply(every_rule)]
+fn on_sentinel(rule: Rule) {
+    run_every_way(rule, Discovery::Sentinel);
+}
+
+#[apply(every_rule)]
+#[ignore = "long tier"]
+fn on_cluster(rule: Rule) {
+    run_every_way(rule, Discovery::Cluster);
+}
