@@ -294,7 +294,32 @@ impl MultiMutexGuard {
         transaction(&self.leases().iter().collect::<Vec<_>>(), pipeline)
     }
 
-    /// Returns the leases, sorted by name. Each has its own fencing token and predecessor.
+    /// Returns the lease of the mutex called `name`, or `None` if that is not part of the set.
+    ///
+    /// Each mutex has its own fencing token and predecessor.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// # fn debit(_: &str, _: leasehold::FencingToken) {}
+    /// let from = "lock:account:7";
+    /// let to = "lock:account:3";
+    /// let guard = client.multi_mutex([from, to]).lock()?;
+    /// let lease = guard.lease(from).expect("the set contains it");
+    /// debit(from, lease.fencing_token());
+    /// guard.unlock()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn lease(&self, name: impl AsRef<str>) -> Option<&Lease> {
+        let name = name.as_ref();
+        self.leases().iter().find(|lease| lease.name() == name)
+    }
+
+    /// Returns the leases, sorted by name rather than in the order in which you listed them.
+    ///
+    /// To get that of one mutex, use [`lease`](Self::lease).
     pub fn leases(&self) -> &[Lease] {
         self.raw.leases()
     }

@@ -31,6 +31,17 @@ fn has_one_lease_per_distinct_name() -> TestResult {
 }
 
 #[test]
+fn lease_is_found_by_its_name() -> TestResult {
+    let (_server, client) = setup();
+    let guard = client.multi_mutex(["to", "from"]).lock()?;
+    for name in ["to", "from"] {
+        assert_eq!(guard.lease(name).map(Lease::name), Some(name));
+    }
+    assert!(guard.lease("other").is_none());
+    Ok(())
+}
+
+#[test]
 fn accepts_one_to_64_valid_names() -> TestResult {
     let (server, client) = setup();
     let multi = |count: u32| client.multi_mutex((0..count).map(|n| n.to_string()));
