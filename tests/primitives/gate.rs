@@ -144,21 +144,27 @@ fn one_second_old(connection: &mut Connection, gate: &str) {
     store_grant(connection, gate, now - secs(1), 2 * HOUR);
 }
 
+fn ten_seconds_old(connection: &mut Connection, gate: &str) {
+    let now = server_time(connection);
+    store_grant(connection, gate, now - secs(10), 2 * HOUR);
+}
+
+fn tries_after_slow_authentication(servers: impl Topology) -> usize {
+    let node = servers.node();
+    on_look(node, ten_seconds_old, ms(0));
+    node.proxy.once(named("AUTH"), Action::DelayReply(ms(1500)));
+    let builder = servers.builder_as("default", "any");
+    count_tries(builder, std::slice::from_ref(node))
+}
+
 #[test]
 fn connecting_does_not_make_a_stuck_gate_seem_to_move() {
-    let server = ProxiedServer::start();
-    let ten_seconds_old: Arrange = |connection, gate| {
-        let now = server_time(connection);
-        store_grant(connection, gate, now - secs(10), 2 * HOUR);
-    };
-    on_look(&server, ten_seconds_old, ms(0));
-    server
-        .proxy
-        .once(named("AUTH"), Action::DelayReply(ms(1500)));
-    assert_eq!(
-        count_tries(server.builder_as("default", "any"), &[server]),
-        0
-    );
+    assert_eq!(tries_after_slow_authentication(Standalone::start()), 0);
+}
+
+#[test]
+fn connecting_to_redlock_does_not_make_a_stuck_gate_seem_to_move() {
+    assert_eq!(tries_after_slow_authentication(Redlock::start()), 0);
 }
 
 /// Counts the tries at a gate that is one second old, if the first `WAIT` takes `delay`.

@@ -1,6 +1,6 @@
 //! Judges the gate of `lock_any` by what a quorum has seen of it.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::decider::MAX_OPTIONAL_WAIT;
 use super::{REPORT_GRACE, Redlock, Votes};
@@ -33,7 +33,7 @@ impl Redlock {
                 None => return Err(self.no_quorum(failures)),
             }
         }
-        let round_trip = sent_at.elapsed();
+        let round_trip = sent_at.elapsed().min(self.quorum_round_trip());
         let classify = |gate| GateState::new(&gate, round_trip);
         let mut states: Vec<_> = snapshots.into_iter().map(classify).collect();
 
@@ -46,6 +46,22 @@ impl Redlock {
             }
         }
         Ok(self.best_of_quorum(&states))
+    }
+
+    /// Returns the last round trip of the fastest quorum. Unlike the time of a whole request, it
+    /// does not include connecting, which passing the gate does not repeat.
+    fn quorum_round_trip(&self) -> Duration {
+        let mut times: Vec<_> = self
+            .voters
+            .iter()
+            .filter(|voter| voter.latency().is_some_and(|latency| !latency.is_zero()))
+            .map(|voter| voter.node.endpoint.health.last_round_trip())
+            .collect();
+        times.sort_unstable();
+        times
+            .get(self.quorum() - 1)
+            .copied()
+            .unwrap_or(Duration::MAX)
     }
 
     /// Returns the best state that a quorum has seen or bettered. At least a quorum of the nodes
