@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::error::{Delivery, Error, ErrorKind};
+use crate::timing::MIN_TIMEOUT;
 
 /// A failed request.
 #[derive(Clone, Debug)]
@@ -61,6 +62,10 @@ impl fmt::Display for Limit {
             Self::Total(timeout) => (timeout, ""),
         };
         let timeout = Duration::from_millis(timeout.as_millis() as u64);
+        if timeout <= MIN_TIMEOUT {
+            // The earlier steps have used up the operation's time, so this is nobody's setting.
+            return f.write_str(step);
+        }
         write!(f, " after {timeout:?}{step}")
     }
 }
@@ -208,5 +213,17 @@ impl From<Error> for Failure {
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         failure.error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_is_named_unless_no_time_was_left() {
+        let describe = |micros| Limit::Io(Duration::from_micros(micros)).to_string();
+        assert_eq!(describe(300_000), " after 300ms without a reply");
+        assert_eq!(describe(1_200), " without a reply");
     }
 }

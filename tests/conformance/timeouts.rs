@@ -126,3 +126,11 @@ fn timed_wait_for_a_lock_of_the_same_thread_times_out(env: Env) -> TestResult {
     }
     Ok(())
 }
+
+/// The last request of a call gets only the time that is left, which means nothing to the user.
+#[apply(each_type_and_topology)]
+fn outage_at_the_timeout_names_that_timeout(env: Env) {
+    env.proxy().black_hole(true);
+    let error = assert_err(env.lock.try_lock_for(ms(200)), env.outage).to_string();
+    assert!(error.contains("the call's timeout of 200.0ms"), "{error}");
+}

@@ -169,7 +169,18 @@ impl Call {
     }
 
     pub(super) fn give_up(&self) -> Failure {
-        self.seen.borrow().give_up(&self.deadline)
+        let mut failure = self.seen.borrow().give_up(&self.deadline);
+        // The last request got only the time that was left, which is what its error names.
+        if let Some(at) = self.deadline.timeout_at
+            && at > self.deadline.started_at
+            && at <= Instant::now()
+            && !failure.error.is_busy()
+        {
+            let timeout = at - self.deadline.started_at;
+            let suffix = format!("; gave up after the call's timeout of {timeout:.1?}");
+            failure.error = failure.error.with_suffix(&suffix);
+        }
+        failure
     }
 
     /// Emits `AcquireRetrying` if there is an outage.
