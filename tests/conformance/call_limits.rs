@@ -7,6 +7,7 @@
 mod distant_server;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod dropped_connections;
+mod late_claim;
 mod late_outage;
 
 use std::collections::BTreeMap;

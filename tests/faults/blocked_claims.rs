@@ -272,7 +272,7 @@ fn waiter_without_time_to_spare_does_not_block(
 }
 
 #[test]
-fn waiter_does_not_block_past_its_deadline() {
+fn waiter_blocks_only_if_its_timeout_is_longer_than_a_block() {
     let redis = ProxiedServer::start();
     let (_holder, client) = (hold_job(&redis), remote_client(&redis));
     for _ in 0..3 {

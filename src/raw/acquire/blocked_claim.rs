@@ -15,8 +15,8 @@ use crate::timing::MAX_BLOCK;
 /// | `Unused` | `Announced`, if blocking is worthwhile when an attempt begins |
 /// | `Announced` | `Ready` once it has a connection, or `Unused` if blocking is no longer worthwhile |
 /// | `Ready` | `Sent`, when the next attempt begins |
-/// | `Sent` | `Spent`, when the next attempt begins |
-/// | `Spent` | None |
+/// | `Sent` | `Spent`, when the next attempt begins, or `Abandoned` |
+/// | `Spent`, `Abandoned` | None |
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum BlockedClaim {
     Unused,
@@ -27,6 +27,8 @@ pub(super) enum BlockedClaim {
     /// The latest attempt is the blocked claim.
     Sent,
     Spent,
+    /// The call has timed out during the block, so the server may still run the claim.
+    Abandoned,
 }
 
 impl BlockedClaim {
@@ -36,7 +38,7 @@ impl BlockedClaim {
             Self::Unused | Self::Announced if is_worthwhile => Self::Announced,
             Self::Unused | Self::Announced => Self::Unused,
             Self::Ready => Self::Sent,
-            Self::Sent | Self::Spent => Self::Spent,
+            Self::Sent | Self::Spent | Self::Abandoned => Self::Spent,
         }
     }
 }
@@ -48,7 +50,7 @@ pub(super) fn awaits_only_a_release(busy: &Busy) -> bool {
 }
 
 /// Whether the longest block fits into a request's `timeout`, which already reflects the TTL and
-/// the caller's deadline.
+/// the caller's timeout.
 ///
 /// A lease counts from before the block, so the caller loses that time. Renewals make up for it,
 /// but not under a `max_hold`, which counts from the same moment.

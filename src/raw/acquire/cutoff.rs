@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use super::deadline::Deadline;
-use crate::timing::{MAX_OVERRUN, ROLLBACK_TIMEOUT};
+use crate::timing::{MAX_OVERRUN, ROLLBACK_RESERVE, ROLLBACK_TIMEOUT};
 
 /// The time by which the requests of a call must have ended.
 ///
@@ -39,6 +39,13 @@ impl Cutoff {
         self.at
             .set(self.get().map(|at| at.max(now + self.allowance)));
     }
+}
+
+/// Returns the cutoff for a request that can go unanswered although the call's rollbacks would get
+/// through. If it used up all the time, those would be left to the background, and the program may
+/// exit before they are sent.
+pub(super) fn before_rollbacks(cutoff: Option<Instant>) -> Option<Instant> {
+    cutoff.map(|cutoff| cutoff - ROLLBACK_RESERVE)
 }
 
 /// Returns the cutoff for a rollback that must not keep its caller waiting for long.

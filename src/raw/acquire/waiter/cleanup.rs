@@ -19,6 +19,7 @@ use crate::backend::Hazard;
 use crate::backend::pipeline::Pipeline;
 use crate::error::Delivery;
 use crate::protocol::{AcquireReply, AcquireSpec, Cleanup, Owner, Rollback};
+use crate::raw::acquire::blocked_claim::BlockedClaim;
 use crate::raw::acquire::rollback::{Leftover, Rollbacks};
 
 impl<S: AcquireSpec> Waiter<'_, S> {
@@ -88,7 +89,9 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         // 3. The request arrives, and the server grants the lock.
         //
         // Nobody would release that lock, so the background worker repeats the rollback later.
-        let hazard = if self.call.is_in_outage() {
+        // The same goes for a claim that is still blocked.
+        let is_blocked = self.blocked_claim == BlockedClaim::Abandoned;
+        let hazard = if self.call.is_in_outage() || is_blocked {
             Hazard::LateAcquire
         } else {
             Hazard::None

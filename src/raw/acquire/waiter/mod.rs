@@ -20,6 +20,7 @@ use std::time::Instant;
 
 use super::blocked_claim::BlockedClaim;
 use super::call::Call;
+use super::cutoff::before_rollbacks;
 use super::held_grant::HeldGrant;
 use super::last_seen::Obstacle;
 use super::wait_state::{Setback, WaitState};
@@ -31,7 +32,7 @@ use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
 use crate::raw::local_queue::{Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
-use crate::timing::ROLLBACK_TIMEOUT;
+use crate::timing::{MAX_BLOCK, MAX_OVERRUN, ROLLBACK_TIMEOUT};
 use crate::util::clock::BootTime;
 
 /// When an attempt was sent, and its reply.
@@ -111,6 +112,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         let clock = &self.client.context.clock;
         loop {
             let (mut sent_at, mut reply) = self.attempt();
+            self.check_timeout_during_block(&reply, sent_at)?;
             if let Some(shortfall) = self.acquirer.take_shortfall()
                 && reply.is_ok()
             {
@@ -165,10 +167,9 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
 
     /// Returns the time and the budget of an attempt that is about to be sent.
     fn prepare_attempt(&mut self) -> (BootTime, Budget) {
-        let budget = self.budget();
-        self.blocked_claim = self.blocked_claim.next(self.favors_blocking(budget));
+        self.blocked_claim = self.blocked_claim.next(self.favors_blocking());
         self.command.wants_wake_push = self.blocked_claim == BlockedClaim::Announced;
-        (self.client.context.clock.now(), budget)
+        (self.client.context.clock.now(), self.budget())
     }
 
     /// Keeps a grant until the verdict on its replicas, and returns when its lease now begins.
@@ -233,6 +234,29 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             self.on_failure(failure.clone())?;
         }
         Err(cancelled)
+    }
+
+    /// Fails if the call has run out of time while its claim was still blocked. An idle server can
+    /// end a block late, so the missing `reply` is no sign of an outage, and the last refusal stands.
+    fn check_timeout_during_block(
+        &mut self,
+        reply: &Result<AcquireReply<S::Reply>, Failure>,
+        sent_at: BootTime,
+    ) -> Result<(), Failure> {
+        if self.blocked_claim != BlockedClaim::Sent
+            || !reply.as_ref().is_err_and(Failure::is_transient)
+            || !self.call.deadline.has_passed(Instant::now())
+        {
+            return Ok(());
+        }
+        // A claim that has waited for longer was sent early enough to get its reply.
+        if self.client.context.clock.now().since(sent_at) > MAX_BLOCK + MAX_OVERRUN {
+            return Ok(());
+        }
+        self.blocked_claim = BlockedClaim::Abandoned;
+        self.delivery = Delivery::MaybeApplied;
+        self.call.check_cancelled()?;
+        Err(self.call.give_up())
     }
 
     fn on_busy(&mut self, busy: Busy) -> Result<Setback> {
@@ -334,11 +358,17 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
 
     /// Starts the budget for one attempt.
     fn budget(&self) -> Budget {
+        let mut cutoff = self.cutoff;
+        if self.blocked_claim == BlockedClaim::Sent {
+            cutoff = before_rollbacks(cutoff);
+        }
+        self.unlimited_budget().capped_at(cutoff)
+    }
+
+    /// Starts the budget that an attempt would get if the call had no timeout.
+    fn unlimited_budget(&self) -> Budget {
         let timeouts = self.client.backend.config.timeouts;
-        let max_round_trip = self.request.options.lease.max_round_trip();
-        timeouts
-            .budget_within(max_round_trip)
-            .capped_at(self.cutoff)
+        timeouts.budget_within(self.request.options.lease.max_round_trip())
     }
 }
 

@@ -4,10 +4,11 @@
 use std::time::{Duration, Instant};
 
 use super::Waiter;
-use crate::backend::{Budget, Failure, Wakeup};
+use crate::backend::{Failure, Wakeup};
 use crate::error::Result;
 use crate::protocol::{AcquireSpec, Busy, Mode, Occupant};
 use crate::raw::acquire::blocked_claim::{BlockedClaim, awaits_only_a_release, can_afford_block};
+use crate::raw::acquire::deadline::Deadline;
 use crate::raw::acquire::last_seen::Obstacle;
 use crate::raw::acquire::wait_state::{Action, Setback};
 use crate::timing::{FAST_POLL_INTERVAL, POLL_INTERVAL};
@@ -91,8 +92,15 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         Ok(wakeup)
     }
 
-    pub(super) fn favors_blocking(&self, budget: Budget) -> bool {
-        let timeout = budget.capped_at(self.call.deadline.at).io_timeout();
+    /// Whether a blocked claim is worthwhile for this call.
+    ///
+    /// That depends on the call's whole timeout, and not on what is left of it. In a backlog, every
+    /// head of the queue is about to time out. If those did not block, each handoff would take
+    /// twice as long just when the lock has to catch up, and the backlog would never clear.
+    pub(super) fn favors_blocking(&self) -> bool {
+        let Deadline { started_at, at, .. } = self.call.deadline;
+        let wait = at.map_or(Duration::MAX, |at| at.duration_since(started_at));
+        let timeout = self.unlimited_budget().io_timeout().min(wait);
         // A release under a rate limit starts a cooldown, so there is no handoff to speed up.
         self.request.mandatory_cooldown().is_none()
             && self.client.backend.favors_blocking(&self.request.keys)
@@ -101,12 +109,12 @@ impl<S: AcquireSpec> Waiter<'_, S> {
 
     /// Makes the next attempt a blocked claim, and returns `true`, if that is possible.
     fn prepare_to_block(&mut self) -> bool {
-        let budget = self.budget().capped_at(self.call.deadline.at);
+        let budget = self.budget();
         // A server that refuses subscriptions may be a proxy, which would hang up on `BLPOP`.
         let is_ready = self.blocked_claim == BlockedClaim::Announced
             && !self.call.is_in_outage()
             && self.client.backend.is_subscribed(&self.request.keys)
-            && self.favors_blocking(budget)
+            && self.favors_blocking()
             && self.acquirer.prepare_to_block(&self.request.keys, budget);
         if is_ready {
             self.blocked_claim = BlockedClaim::Ready;
