@@ -29,11 +29,14 @@ const MAX_LOCKS: usize = 64;
 /// acquire just one of the mutexes, whichever is available, use [`lock_any`](Self::lock_any). To
 /// process more than 64 items, lock them in chunks, or protect all of them with one coarser mutex.
 ///
-/// A free set is locked in one round trip, or two with [`try_lock`](Self::try_lock), and released
-/// in one. Otherwise, the caller waits for the mutexes in the order of their names' bytes, and
-/// holds only those that precede the one that it is waiting for. Because every `MultiMutex` uses
-/// the same order, overlapping sets cannot deadlock with each other. If your code also locks
-/// several of these mutexes individually, it must follow that order too.
+/// A free set is locked in one round trip, and released in one. Otherwise, the caller waits for
+/// the mutexes in the order of their names' bytes. Because every `MultiMutex` uses the same order,
+/// overlapping sets cannot deadlock with each other. If your code also locks several of these
+/// mutexes individually, it must follow that order too.
+///
+/// While it waits for one mutex, the caller holds those that precede it, or a busy set would
+/// starve. One slow holder therefore also delays everybody who needs one of those earlier mutexes.
+/// Use a timeout to limit that.
 ///
 /// If one of the mutexes cannot be acquired, the others are released as
 /// [unused](MutexGuard::release_unused). A caller may hold any mutex of its set for a moment, which
@@ -115,6 +118,9 @@ impl MultiMutex {
     }
 
     /// Attempts to acquire all mutexes without waiting for other holders.
+    ///
+    /// This takes two round trips. On a cluster, it can take one for each mutex, unless their names
+    /// share a hash tag.
     ///
     /// # Errors
     ///

@@ -3,6 +3,8 @@
 //! The tests withhold replies instead of measuring time: a request that arrives meanwhile has not
 //! waited for them.
 
+mod shards;
+
 use leasehold::testing::begin_exit;
 use leasehold::{CancellationToken, LockOptions, MultiMutex, MultiMutexGuard, Sendable};
 use test_support::Action::*;

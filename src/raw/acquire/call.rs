@@ -33,6 +33,8 @@ pub(super) struct Call {
     /// When the next occurrence of a job is due.
     pub(super) obsolete_at: Option<Instant>,
     cutoff: Rc<Cutoff>,
+    /// Whether the call's locks may be on several shards, of which some can fail while others work.
+    pub(super) spans_shards: bool,
     pub(super) seen: RefCell<LastSeen>,
     /// Any one of these ends the wait with `Cancelled`.
     pub(super) cancellations: Vec<Arc<Signal>>,
@@ -77,6 +79,7 @@ impl Call {
             deadline,
             obsolete_at: wait.obsolete_at,
             cutoff: Rc::new(Cutoff::new(&deadline, budget)),
+            spans_shards: false,
             seen: RefCell::default(),
             cancellations: signals.cloned().collect(),
             notice: Notice::new(deadline.at),

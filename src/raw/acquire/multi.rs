@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::mem;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -13,7 +12,8 @@ use super::cutoff::hurried;
 use super::lock::RawLock;
 use super::round::Round;
 use crate::error::{Error, ErrorKind, Result};
-use crate::protocol::Mode;
+use crate::protocol::{Keys, Mode};
+use crate::raw::client::ClientInner;
 use crate::raw::guard::{RawGuard, send_all};
 use crate::raw::lease::Lease;
 use crate::raw::local_queue::Turn;
@@ -42,7 +42,9 @@ impl RawMultiGuard {
             .map(|lock| lock.request(Mode::Exclusive))
             .collect::<Result<Vec<_>>>()?;
         let mut all = Self::default();
+        let client = &locks[0].client;
         let mut call = locks[0].start(&requests[0], wait);
+        call.spans_shards = spans_slots(client, &requests);
         // Losing an earlier lock interrupts the wait for the next.
         call.cancellations.push(all.ended.clone());
         locks[0].run(call, |call| {
@@ -50,11 +52,17 @@ impl RawMultiGuard {
                 let ready = lock.check_ready(request, call);
                 ready.map_err(|error| lock.report_failure(error, call))?;
             }
-            let client = &locks[0].client;
+            let waits =
+                call.deadline.waits_for_holder() && !call.deadline.has_passed(Instant::now());
             let turn = Turn::unqueued();
             while all.guards.len() < locks.len() {
-                let next = all.next_range(locks.len(), call);
-                let mut round = Round::begin(client, &requests[next], call, &turn);
+                let held = all.guards.len();
+                let next = if waits {
+                    &requests[held..]
+                } else {
+                    next_without_waiting(client, &requests, held)
+                };
+                let mut round = Round::begin(client, next, call, &turn);
                 if let Err(error) = all.add(&mut round, locks, &requests, call) {
                     let lock = &locks[all.guards.len().min(locks.len() - 1)];
                     all.roll_back_with(round, &error, call);
@@ -63,19 +71,6 @@ impl RawMultiGuard {
             }
             Ok(all)
         })
-    }
-
-    /// Returns which of `len` mutexes the next round tries.
-    fn next_range(&self, len: usize, call: &Call) -> Range<usize> {
-        let start = self.guards.len();
-        let waits = call.deadline.waits_for_holder() && !call.deadline.has_passed(Instant::now());
-        // Two callers that do not wait could each get half of the same set, and would both fail.
-        // The first mutex decides between them.
-        if start == 0 && !waits {
-            0..1
-        } else {
-            start..len
-        }
     }
 
     /// Adds the mutexes that `round` acquires, and checks that the earlier ones are still held.
@@ -157,4 +152,29 @@ impl Drop for RawMultiGuard {
             let _ = send_all(guards.map(|guard| guard.end_used(None)).collect(), None);
         }
     }
+}
+
+/// Whether `requests` are for different slots of a cluster, and so perhaps for different shards.
+fn spans_slots(client: &ClientInner, requests: &[AcquireRequest]) -> bool {
+    let slot = |request: &AcquireRequest| Keys::slot_of(&request.keys.lock);
+    let is_elsewhere = |request| slot(request) != slot(&requests[0]);
+    client.backend.cluster().is_some() && requests.iter().any(is_elsewhere)
+}
+
+/// Returns the mutexes that a call that does not wait tries next, if it has the first `held`.
+///
+/// Two such callers must not each get a part of what they have in common, because both would fail.
+/// The first mutex therefore goes alone, which decides between callers of the same set. The others
+/// go to one shard at a time, because two shards can see the callers in a different order.
+fn next_without_waiting<'a>(
+    client: &ClientInner,
+    requests: &'a [AcquireRequest],
+    held: usize,
+) -> &'a [AcquireRequest] {
+    if held == 0 {
+        return &requests[..1];
+    }
+    let shard = |request: &AcquireRequest| client.backend.store().node_address(&request.keys);
+    let mut runs = requests[held..].chunk_by(|a, b| shard(a) == shard(b));
+    runs.next().expect("a mutex is left")
 }

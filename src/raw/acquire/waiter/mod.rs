@@ -359,7 +359,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     /// Starts the budget for one attempt.
     fn budget(&self) -> Budget {
         let mut cutoff = self.cutoff;
-        if self.blocked_claim == BlockedClaim::Sent {
+        if self.call.spans_shards || self.blocked_claim == BlockedClaim::Sent {
             cutoff = before_rollbacks(cutoff);
         }
         self.unlimited_budget().capped_at(cutoff)
