@@ -3,6 +3,7 @@
 //! The tests withhold replies instead of measuring time: a request that arrives meanwhile has not
 //! waited for them.
 
+mod forgotten;
 mod shards;
 
 use leasehold::testing::begin_exit;

@@ -10,6 +10,7 @@ use crossbeam_channel::Receiver;
 use super::call::Call;
 use super::cutoff::hurried;
 use super::lock::RawLock;
+use super::recheck::recheck;
 use super::round::Round;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Keys, Mode};
@@ -87,6 +88,9 @@ impl RawMultiGuard {
             let guard = locks[index].guard(request, acquisition?, None, call, self.ended.clone());
             self.leases.push(guard.lease().clone());
             self.guards.push(guard);
+            if call.seen.borrow().suspects_data_loss {
+                recheck(&locks[index].client, &self.leases[..index], call)?;
+            }
             if self.guards.len() < locks.len() {
                 call.check_cancelled()
             } else {

@@ -11,7 +11,7 @@ use crate::protocol::{Keys, Sighting};
 ///
 /// A server that has lost data would grant a lock that is still held. The caller's next attempt
 /// carries the sighting, which makes the script block the lock instead. Sightings outlive a single
-/// waiter, because `lock_any` tries each member with a new one.
+/// waiter, because a set tries its members with new ones.
 #[derive(Debug, Default)]
 pub(super) struct Sightings(Mutex<BTreeMap<Arc<str>, Sighting>>);
 

@@ -29,6 +29,13 @@ impl<S: AcquireSpec> Waiter<'_, S> {
     /// could overtake the attempt.
     pub(in crate::raw::acquire) fn withdraw(mut self) -> Option<Leftover> {
         let (_, reply) = self.collect()?;
+        // The call will come back to this mutex, and the server may forget its holder until then.
+        let keys = &self.request.keys;
+        match &reply {
+            Ok(AcquireReply::Busy(busy)) => self.call.sightings.set(keys, busy.sighting.clone()),
+            Ok(AcquireReply::Granted(_)) => self.call.sightings.set(keys, None),
+            _ => {}
+        }
         let hazard = match reply {
             Ok(AcquireReply::Granted(_)) => Hazard::None,
             Ok(_) if self.refusal_needs_rollback() => Hazard::None,

@@ -100,7 +100,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         let admission = self.repeat_attempts(before_retry)?;
         self.call.missing_ttls.forget(&self.request.keys);
         self.call.sightings.set(&self.request.keys, None);
-        self.call.seen.borrow_mut().on_grant();
+        self.call.seen.borrow_mut().on_grant(self.command.is_poll);
         self.turn.report(Status::Held);
         Ok(admission)
     }
