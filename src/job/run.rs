@@ -119,9 +119,11 @@ impl JobRun {
 
     /// Leaves the job to the next caller and records `reason` in the history.
     ///
-    /// The reason is formatted with `{:#}`, truncated to 200 bytes and stored in Redis. URLs in it
-    /// lose their credentials, query and fragment, but keep other secrets out of it. Control
+    /// The reason is formatted with `{:#}`, truncated to 200 bytes and stored in Redis. Control
     /// characters become spaces.
+    ///
+    /// An HTTP URL in it keeps only its scheme and host. Any other URL loses its credentials, and
+    /// whatever follows `?`, `#` or `;`. Keep other secrets out of the reason.
     ///
     /// The next run's [`predecessor`](Self::predecessor) is [`Abandoned`](Predecessor::Abandoned),
     /// so that it can repair the work. If this run's own predecessor was not clean, the next run

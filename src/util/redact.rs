@@ -1,18 +1,28 @@
 //! Removes the secrets that URLs carry from the text of an error.
 
-const AFTER_SCHEME: &str = "://";
-const QUERY_OR_FRAGMENT: [char; 2] = ['?', '#'];
+/// What follows a scheme: as it is, in JSON, and in JSON that has been quoted again.
+const SEPARATORS: [&str; 3] = ["://", r":\/\/", r":\\/\\/"];
+/// The schemes of HTTP requests, which may have a prefix such as `git+`.
+const HTTP_SCHEMES: [&str; 4] = ["http", "https", "ws", "wss"];
+/// What begins a query, a fragment, or the properties of a JDBC URL.
+const PARAMETERS: [char; 3] = ['?', '#', ';'];
+/// What ends the credentials, host and port of a URL, or the quotation that contains them.
+const AFTER_AUTHORITY: [char; 10] = ['/', '\\', '?', '#', ';', '"', '\'', '`', '<', '>'];
 /// What a message puts behind a URL, as in `failed to fetch (URL): timed out`.
-const CLOSING_PUNCTUATION: [char; 11] = [')', ']', '}', '>', '"', '\'', '`', ',', '.', ':', ';'];
+const CLOSING_PUNCTUATION: [char; 12] =
+    [')', ']', '}', '>', '"', '\'', '`', ',', '.', ':', ';', '\\'];
+/// Marks each place where something was removed.
+const CUT: char = '…';
 
-/// Removes the credentials, the query and the fragment of every URL in `text`.
+/// Removes the credentials and the parameters of every URL in `text`. An HTTP URL also loses its
+/// path, which is where a webhook has its secret.
 ///
 /// A URL in a message has no clear end and may be malformed, which is often why it failed. If in
 /// doubt, this removes too much, though never anything beyond the next whitespace.
 pub(crate) fn redact_urls(text: &str) -> String {
     let mut redacted = String::new();
     for piece in text.split_inclusive(char::is_whitespace) {
-        let word = piece.trim_end();
+        let word = piece.trim_end().trim_end_matches(CLOSING_PUNCTUATION);
         redacted += &redact_word(word);
         redacted += &piece[word.len()..];
     }
@@ -21,70 +31,183 @@ pub(crate) fn redact_urls(text: &str) -> String {
 
 /// `word` may have several URLs, such as a list of servers.
 fn redact_word(word: &str) -> String {
-    let mut parts = word.split(AFTER_SCHEME);
-    let mut redacted = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        redacted += AFTER_SCHEME;
-        let address = without_credentials(part);
-        if let Some((before_query, _)) = address.split_once(QUERY_OR_FRAGMENT) {
-            // Any further URL is part of this query.
-            let punctuation = &word[word.trim_end_matches(CLOSING_PUNCTUATION).len()..];
-            return redacted + before_query + punctuation;
+    let (before, mut rest) = split_at_separator(word);
+    let mut redacted = before.to_owned();
+    while let Some((separator, after)) = rest {
+        let is_http = ends_with_http_scheme(&redacted);
+        redacted += separator;
+        let url;
+        (url, rest) = split_at_separator(after);
+        // After each cut below, any further URL may be part of the secret, so the word ends there.
+        let Some((has_credentials, host, tail)) = split_url(url) else {
+            redacted.push(CUT);
+            break;
+        };
+        if has_credentials {
+            redacted.extend([CUT, '@']);
         }
-        redacted += address;
+        redacted += host;
+        if is_http && !matches!(tail, "" | "/") {
+            redacted.extend(['/', CUT]);
+            break;
+        }
+        if let Some(start) = tail.find(PARAMETERS) {
+            redacted += &tail[..=start];
+            redacted.push(CUT);
+            break;
+        }
+        redacted += tail;
     }
     redacted
 }
 
-/// `url` begins after its scheme.
-///
-/// A password may contain any character unescaped, so every `@` may be the end of one.
-fn without_credentials(url: &str) -> &str {
-    let has_authority = !url.starts_with('/');
-    match url.rsplit_once('@').filter(|_| has_authority) {
-        // If the `@` belongs to the query instead, the secret may follow it. Keep neither side.
-        Some((before, _)) if before.contains(QUERY_OR_FRAGMENT) => "?",
-        Some((_, address)) => address,
-        None => url,
+/// Returns the text before the first separator, and that separator with the text after it.
+fn split_at_separator(text: &str) -> (&str, Option<(&str, &str)>) {
+    for (start, _) in text.match_indices(':') {
+        for separator in SEPARATORS {
+            if let Some(after) = text[start..].strip_prefix(separator) {
+                return (&text[..start], Some((separator, after)));
+            }
+        }
     }
+    (text, None)
+}
+
+fn ends_with_http_scheme(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    HTTP_SCHEMES.iter().any(|scheme| text.ends_with(scheme))
+}
+
+/// Splits what follows a scheme into whether it has credentials, its host and port, and the rest.
+/// Returns `None` if the host is uncertain.
+///
+/// A password may contain any character unescaped, so `a/b@c` is either a path on the host `a`, or
+/// a password for the host `c`. Keeping `a` could reveal a secret, and `c` could invent a host.
+fn split_url(url: &str) -> Option<(bool, &str, &str)> {
+    if url.starts_with('/') {
+        return Some((false, "", url));
+    }
+    let (authority, tail) = url.split_at(url.find(AFTER_AUTHORITY).unwrap_or(url.len()));
+    let (credentials, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+    // In `a.example,ops@b.example`, the `@` belongs to the next item of a list.
+    let user = credentials.split(':').next().unwrap_or_default();
+    if tail.contains('@') || user.contains([',', ')', ']', '|']) {
+        return None;
+    }
+    // A port that is not a number is the start of a password, whose rest has been split off.
+    if !host.split(',').all(has_numeric_port) {
+        return None;
+    }
+    Some((!credentials.is_empty(), host, tail))
+}
+
+/// Also returns `true` if `host` has no port.
+fn has_numeric_port(host: &str) -> bool {
+    let mut after_address = host;
+    if host.starts_with('[') {
+        after_address = host.split_once(']').unwrap_or_default().1;
+    }
+    let (_, port) = after_address.split_once(':').unwrap_or_default();
+    port.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn credentials_and_query_are_removed() {
-        for (text, expected) in [
-            ("https://bot:secret@host/v1?key=secret", "https://host/v1"),
-            ("https://secret@host", "https://host"),
-            ("redis://:secret@[::1]:6379/0", "redis://[::1]:6379/0"),
-            ("https://host/#token=secret", "https://host/"),
-            ("s3://id:se/cret@bucket/é?secret", "s3://bucket/é"),
-            ("s3://id:123/secret@bucket", "s3://bucket"),
-            ("s3://id:123/secret/@bucket", "s3://bucket"),
-            ("https://se/cret@host", "https://host"),
-            ("pg://bot:sec@r/et@host/db", "pg://host/db"),
-            ("unix:///socket?pass=se@cret", "unix:///socket"),
-            ("http://a/?next=http://b/&key=secret", "http://a/"),
-            ("redis://:secret@a,redis://:secret@b", "redis://a,redis://b"),
-            ("for (http://a?secret): 503", "for (http://a): 503"),
-            ("a://b?secret\r\n\tc://secret@d ", "a://b\r\n\tc://d "),
-        ] {
-            assert_eq!(redact_urls(text), expected);
+    /// A batch redacts an error before it logs it, and again when it stores it.
+    #[track_caller]
+    fn assert_redacts(table: &[(&str, &str)]) {
+        for (text, expected) in table {
+            assert_eq!(redact_urls(text), *expected);
+            assert_eq!(redact_urls(expected), *expected);
         }
     }
 
     #[test]
-    fn only_the_scheme_remains_if_a_password_and_a_query_look_alike() {
+    fn errors_of_common_clients_lose_their_secrets() {
+        assert_redacts(&[
+            (
+                "error sending request for url (https://hooks.slack.com/services/T0/B0/SECRET)",
+                "error sending request for url (https://hooks.slack.com/…)",
+            ),
+            (
+                r#"Post "https://api.telegram.org/bot1:SECRET/sendMessage": EOF"#,
+                r#"Post "https://api.telegram.org/…": EOF"#,
+            ),
+            (
+                "403 Client Error: Forbidden for url: https://b.s3.amazonaws.com/k?Signature=SECRET",
+                "403 Client Error: Forbidden for url: https://b.s3.amazonaws.com/…",
+            ),
+            (
+                "fatal: unable to access 'https://bot:SECRET@github.com/a/b.git/': 403",
+                "fatal: unable to access 'https://…@github.com/…': 403",
+            ),
+            (
+                "No suitable driver found for jdbc:sqlserver://db:1433;user=sa;password=SECRET",
+                "No suitable driver found for jdbc:sqlserver://db:1433;…",
+            ),
+            (
+                r#"{"url":"https:\/\/bot:SECRET@host\/SECRET"}"#,
+                r#"{"url":"https:\/\/…@host/…"}"#,
+            ),
+            (
+                r#"Body("{\"url\":\"https:\\/\\/host\\/SECRET\"}")"#,
+                r#"Body("{\"url\":\"https:\\/\\/host/…\"}")"#,
+            ),
+            (
+                "invalid dsn: postgres://app:SECRET@db:5432/shop?sslpassword=SECRET",
+                "invalid dsn: postgres://…@db:5432/shop?…",
+            ),
+            (
+                "mongodb://app:SECRET@a:27017,b:27017/shop: no primary",
+                "mongodb://…@a:27017,b:27017/shop: no primary",
+            ),
+            (
+                "WebSocket connection to 'wss://node.example.com/v3/SECRET' failed",
+                "WebSocket connection to 'wss://node.example.com/…' failed",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn each_cut_is_marked() {
+        assert_redacts(&[
+            ("https://secret@host", "https://…@host"),
+            ("HTTPS://host/secret", "HTTPS://host/…"),
+            ("git+https://host#secret", "git+https://host/…"),
+            ("redis://:secret@[::1]:6379/0", "redis://…@[::1]:6379/0"),
+            ("pg://me@corp:se@cret@host/db", "pg://…@host/db"),
+            ("s3://bucket/é#secret", "s3://bucket/é#…"),
+            ("unix:///socket?pass=se@cret", "unix:///socket?…"),
+            ("http://a/?next=http://b/&key=secret", "http://a/…"),
+            (
+                "redis://:secret@a,redis://:secret@b",
+                "redis://…@a,redis://…@b",
+            ),
+            ("a://b?secret\r\n\tc://secret@d ", "a://b?…\r\n\tc://…@d "),
+        ]);
+    }
+
+    #[test]
+    fn uncertain_host_is_not_kept() {
         for url in [
-            "https://bot:p@ss?word@host",
-            "https://id:se/cr?e#t@host/é?secret",
-            "https://bot:80/?secret@host",
-            "https://host:80/?to=a@b&key=secret",
-            "https://a:secret@host?to=a@b&next=http://c/secret",
+            "cdn.example.com/logo@2x.png",
+            "registry.npmjs.org/@scope/name",
+            "example.com,ops@example.org",
+            r#"host:80","user":"a@b"#,
+            "db;password=se@cret",
+            "id:123/secret@bucket",
+            "se/cret@host",
+            "bot:p@ss?word@host",
+            "bot:sec://ret@host",
+            "bot:secret",
+            "host:80/?to=a@b&key=secret",
         ] {
-            assert_eq!(redact_urls(&format!("({url}): 503")), "(https://): 503");
+            for scheme in ["https", "s3"] {
+                let text = format!("({scheme}://{url}): 503");
+                assert_redacts(&[(&text, &format!("({scheme}://…): 503"))]);
+            }
         }
     }
 
@@ -93,8 +216,9 @@ mod tests {
         for text in [
             "",
             "why? ask ops@example.com about #7",
-            "GET https://example.com/v1 failed: is it up?",
-            "http://[::1]:4873/users/a",
+            "GET https://example.com/ failed: is it up?",
+            "http://[::1]:4873 http://[::1]",
+            "s3://bucket/date=2026-03-01/a.csv",
             "file:///srv/a@b ://",
         ] {
             assert_eq!(redact_urls(text), text);

@@ -30,7 +30,7 @@ fn url_in_a_reason_is_stored_without_its_secrets() -> TestResult {
     begin(&job).fail(format!("redis://:{password}@cache is down"))?;
     assert_eq!(
         reasons(&job),
-        ["redis://cache is down", "failed: https://example.com/v1"]
+        ["redis://…@cache is down", "failed: https://…@example.com/…"]
     );
     let stored: Vec<String> = server.query(&format!("HVALS {KEY}"));
     assert_eq!(stored.len(), 2);
