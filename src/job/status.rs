@@ -114,6 +114,11 @@ pub(super) fn status(
     grace_period: Duration,
 ) -> Option<JobStatus> {
     history.entries.retain(|entry| !entry.is_forgotten);
+    // A permanent completion outlives the history.
+    if history.entries.is_empty() {
+        let success = history.current_completion()?.to_attempt();
+        history.entries.push(success);
+    }
     let last = history.entries.first()?;
     // Failures can push the last success out of the history, and a short retention can expire the
     // completion first, so either may be the only evidence.

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::fmt;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ pub(crate) struct RunSpec {
     pub(crate) occurrence: Option<Occurrence>,
     /// Identifies a cron schedule, whatever its time zone.
     pub(crate) crontab: Option<Arc<str>>,
+    /// Identifies the time zone in which the cron schedule has this `occurrence`.
+    pub(crate) zone: Option<Arc<str>>,
     /// The schedule does not say when in its period the job starts.
     pub(crate) starts_any_time: bool,
     pub(crate) history_retention: Duration,
@@ -69,6 +72,8 @@ pub enum Skip {
 #[derive(Clone, Debug)]
 pub(crate) enum RunReply {
     Skipped(Skip),
+    /// The call belongs to this occurrence of the same schedule in another time zone.
+    OtherZone(Occurrence, Option<Arc<str>>),
     /// The completion that would skip the job is this far ahead of the server's clock.
     Future(Duration),
     /// The occurrence is this far ahead of the server's clock.
@@ -87,6 +92,15 @@ impl FromRedisValue for RunReply {
         match split_status(&value) {
             Some((b"completed", [])) => Ok(Self::Skipped(Skip::Completed)),
             Some((b"other_schedule", [])) => Ok(Self::Skipped(Skip::OtherSchedule)),
+            Some((b"other_zone", [time, next, zone])) => {
+                let time = redis::from_redis_value_ref(time)?;
+                let next = redis::from_redis_value_ref(next)?;
+                let zone: Option<String> = redis::from_redis_value_ref(zone)?;
+                Ok(Self::OtherZone(
+                    Occurrence { time, next },
+                    zone.map(Into::into),
+                ))
+            }
             Some((b"future", [ahead])) => millis(ahead).map(Self::Future),
             Some((b"premature", [ahead])) => millis(ahead).map(Self::Premature),
             Some((b"missed", [late])) => millis(late).map(Self::Missed),
@@ -102,7 +116,8 @@ impl FromRedisValue for RunReply {
 
 impl AcquireSpec for RunSpec {
     type Reply = RunReply;
-    type Done = Skip;
+    /// The caller skips the job, or asks again with another request.
+    type Done = ControlFlow<Skip, RunSpec>;
 
     fn mode(&self) -> Mode {
         Mode::Exclusive
@@ -121,16 +136,23 @@ impl AcquireSpec for RunSpec {
             .flag(run.is_permanent)
             .flag(run.is_forced)
             .optional_arg(run.crontab.as_deref())
-            .optional_arg(acquire.sighting.as_ref());
+            .optional_arg(acquire.sighting.as_ref())
+            .optional_arg(run.zone.as_deref());
         for owner in &run.abandoned {
             call = call.arg(owner);
         }
         call
     }
 
-    fn conclude(&self, reply: RunReply) -> Result<Skip> {
+    fn conclude(&self, reply: RunReply) -> Result<Self::Done> {
         match reply {
-            RunReply::Skipped(skip) => Ok(skip),
+            RunReply::Skipped(skip) => Ok(ControlFlow::Break(skip)),
+            RunReply::OtherZone(occurrence, zone) => Ok(ControlFlow::Continue(Self {
+                occurrence: Some(occurrence),
+                zone,
+                abandoned: Vec::new(),
+                ..self.clone()
+            })),
             RunReply::Future(ahead) => {
                 let ahead = humantime::format_duration(Duration::from_secs(ahead.as_secs()));
                 let message = format!("its last completion is {ahead} ahead of the server's clock");
@@ -201,6 +223,22 @@ pub(crate) struct StoredCompletion {
     pub(crate) expires_in: Option<Duration>,
     /// Since the Unix epoch.
     pub(crate) completed_at: Duration,
+}
+
+impl StoredCompletion {
+    /// Returns what the completion tells about the attempt that stored it.
+    pub(crate) fn to_attempt(&self) -> HistoryEntry {
+        HistoryEntry {
+            outcome: AttemptOutcome::Succeeded,
+            reason: None,
+            ended_at: Some(self.completed_at),
+            occurrence: self.occurrence,
+            next_occurrence: None,
+            starts_any_time: false,
+            is_forgotten: false,
+            holder: self.holder.clone(),
+        }
+    }
 }
 
 impl FromRedisValue for StoredCompletion {

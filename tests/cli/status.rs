@@ -411,3 +411,14 @@ fn name_of_a_lock_suggests_show(cli: Cli) {
     let _guard = cli.mutex().lock().unwrap();
     assert_unknown(&cli, "job", "'leasehold show'");
 }
+
+#[rstest]
+fn permanent_completion_is_listed_after_its_history_has_expired(cli: Cli) {
+    cli.ok("once job -- true");
+    let before = cli.json("status job");
+    cli.redis("DEL {job}:lh:job:history {job}:lh:job:record");
+    assert_eq!(cli.json("status '*'"), before);
+    assert_eq!(cli.ok("status"), "OK: 1 ok\n");
+    cli.ok("forget job");
+    cli.run("status").code(3);
+}

@@ -44,6 +44,57 @@ fn forced_run_in_another_zone_does_not_suppress_the_next_occurrence(mut cli: Cli
     runs_at(&mut cli, 6, NIGHTLY);
 }
 
+/// The laptop's own occurrence is later than the fleet's at 4 o'clock, and earlier at 20 o'clock.
+#[rstest]
+fn retry_in_another_zone_completes_the_occurrence_that_failed(
+    mut cli: Cli,
+    #[values(4, 20)] hour: u64,
+    #[values("once", "once --force")] once: &str,
+) {
+    cli.set("TZ", zone_at_hour(9));
+    cli.run(&NIGHTLY.replace("echo ran", "false")).code(1);
+    let fleet = cli.env["TZ"].clone();
+    runs_at(&mut cli, hour, &NIGHTLY.replace("once", once));
+    let history = cli.client.job("job").history().unwrap();
+    assert_eq!(history[0].occurrence, history[1].occurrence);
+    cli.set("TZ", fleet);
+    cli.run(NIGHTLY).success().stdout("").stderr("");
+
+    age_occurrence(&cli, 21);
+    runs_at(&mut cli, 6, NIGHTLY);
+}
+
+#[rstest]
+fn forgetting_a_job_moves_it_to_another_zone(mut cli: Cli) {
+    let office_hours = NIGHTLY.replace("0 3", "30 9-17");
+    runs_at(&mut cli, 20, &office_hours);
+    cli.set("TZ", zone_at_hour(10));
+    cli.fails(&office_hours, 0, "'leasehold forget'");
+    cli.ok("forget job");
+    for hour in [10, 11, 12] {
+        runs_at(&mut cli, hour, &office_hours);
+        age_occurrence(&cli, 1);
+    }
+}
+
+/// A container's `/etc/localtime` is such a link, if the host's file is mounted over it.
+#[rstest]
+fn local_zone_is_what_its_file_contains(mut cli: Cli) {
+    // A TZif file of version 1 with no transitions, and one offset of nine hours.
+    let mut tokyo = b"TZif".to_vec();
+    tokyo.resize(36, 0);
+    for number in [1_u32, 4, 9 * 3600] {
+        tokyo.extend(number.to_be_bytes());
+    }
+    tokyo.extend(b"\0\0JST\0");
+    cli.write("host", tokyo);
+    let mount = "mkdir zoneinfo && mv host zoneinfo/UTC && ln -s zoneinfo/UTC localtime";
+    cli.sh(mount).finish().success();
+    cli.set("TZ", format!(":{}", cli.path("localtime").display()));
+    let occurrence = cli.ok("once --schedule @daily job -c 'echo $LEASEHOLD_OCCURRENCE'");
+    assert_contains_all(&occurrence, &["T15:00:00Z"]);
+}
+
 /// Each new schedule has an occurrence inside the period that the old one has completed.
 #[rstest]
 fn changed_schedule_is_not_mistaken_for_another_zone(
@@ -62,6 +113,8 @@ fn stored_schedule_applies_only_to_its_own_period(
 ) {
     runs_at(&mut cli, 9, NIGHTLY);
     cli.redis(&format!("HINCRBY {{job}}:lh:job:completion {field} 60000"));
+    // Their attempts name no cron schedule.
+    cli.redis("DEL {job}:lh:job:history");
     runs_at(&mut cli, 4, NIGHTLY);
 }
 

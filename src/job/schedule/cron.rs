@@ -3,7 +3,8 @@
 //! Kubernetes also accepts `?` and `5/15`, and cronie the weekdays `6-0`, which are translated. An
 //! expression whose day fields mean something else in Kubernetes is rejected.
 
-use std::{array, env, iter};
+use std::path::Path;
+use std::{array, env, fs, iter};
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
@@ -67,7 +68,9 @@ impl Crontab {
             return Ok(());
         }
         let offset = self.zone.to_offset_info(now);
-        let local = self.zone.iana_name().unwrap_or(offset.abbreviation());
+        // A zone that was read from a file has only its path as a name.
+        let local = self.zone.iana_name().filter(|name| !name.starts_with('/'));
+        let local = local.unwrap_or(offset.abbreviation());
         let message = format!(
             "required, because $CRON_TZ is {name:?} and local time is {local:?}; name the first \
              zone if your cron obeys that variable, as cronie does, and otherwise the second"
@@ -127,6 +130,19 @@ impl Crontab {
         format!("{} {days}", masks.join(" "))
     }
 
+    /// Returns a text that identifies the time zone: its lowest and highest offset in the coming
+    /// year. A name would not do, because a zone can have several, or none.
+    pub(super) fn zone_id(&self, now: Timestamp) -> String {
+        const FORTNIGHT: SignedDuration = SignedDuration::from_hours(14 * 24);
+        let times = iter::successors(Some(now), |time| time.checked_add(FORTNIGHT).ok());
+        let offsets = times
+            .take(27)
+            .map(|time| self.zone.to_offset(time).seconds());
+        let lowest = offsets.clone().min().unwrap_or_default();
+        let highest = offsets.max().unwrap_or_default();
+        format!("{lowest}/{highest}")
+    }
+
     /// Returns the latest occurrence at or before `now`, which is in Unix milliseconds.
     pub(super) fn latest(&self, now: u64) -> Option<Occurrence> {
         let now = Timestamp::from_second((now / 1000).try_into().ok()?).ok()?;
@@ -148,6 +164,9 @@ fn named_zone(name: &str) -> Option<TimeZone> {
 }
 
 fn local_zone() -> Result<TimeZone, String> {
+    if let Some(zone) = zone_from_file() {
+        return Ok(zone);
+    }
     if let Ok(zone) = TimeZone::try_system() {
         return Ok(zone);
     }
@@ -158,6 +177,19 @@ fn local_zone() -> Result<TimeZone, String> {
     // The quoted name reveals a stray space, a carriage return or a byte order mark.
     named_zone(name.to_string_lossy().trim_start_matches(':'))
         .ok_or_else(|| format!("unknown time zone {name:?} in $TZ"))
+}
+
+/// Reads the local zone from its file as libc does, unless `$TZ` has a name or a rule.
+///
+/// Jiff goes by the name that the file links to. That is wrong in a container whose link leads to
+/// `UTC`, if the host's file has been mounted over it.
+fn zone_from_file() -> Option<TimeZone> {
+    let variable = env::var_os("TZ").unwrap_or_else(|| "/etc/localtime".into());
+    let path = variable.to_str()?.trim_start_matches(':');
+    if !Path::new(path).is_absolute() {
+        return None;
+    }
+    TimeZone::tzif(path, &fs::read(path).ok()?).ok()
 }
 
 fn parse(fields: &[&str]) -> Result<Cron, String> {

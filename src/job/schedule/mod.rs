@@ -3,6 +3,8 @@
 
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
+#[cfg(all(test, unix, feature = "cron"))]
+mod fleet_tests;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -55,6 +57,15 @@ impl Schedule {
         match self {
             #[cfg(feature = "cron")]
             Self::Cron(Ok(crontab)) => Some(crontab.id().into()),
+            _ => None,
+        }
+    }
+
+    /// Returns what identifies the time zone of a cron schedule.
+    pub(crate) fn zone_id(&self) -> Option<Arc<str>> {
+        match self {
+            #[cfg(feature = "cron")]
+            Self::Cron(Ok(crontab)) => Some(crontab.zone_id(jiff::Timestamp::now()).into()),
             _ => None,
         }
     }

@@ -4,6 +4,7 @@
 -- of a 'busy' reply, or with one of:
 --   {'completed'}
 --   {'other_schedule'}, which is 'completed' by a caller with a different schedule or time zone
+--   {'other_zone', the occurrence, next occurrence and zone or nil with which to ask again}
 --   {'future', ms until the time of the completion}
 --   {'premature', ms until the occurrence}
 --   {'missed', ms since the next occurrence}
@@ -27,30 +28,63 @@ local is_permanent = optional(ARGV[12]) ~= nil
 local is_forced = optional(ARGV[13]) ~= nil
 local crontab = optional(ARGV[14])
 local seen = decode_sighting(ARGV[15])
-local FIRST_ABANDONED = 16 -- from here on, the owner IDs that the caller has given up
+local zone = optional(ARGV[16])
+local FIRST_ABANDONED = 17 -- from here on, the owner IDs that the caller has given up
 
 -- How far the caller's clock may be from the server's.
 local MAX_SKEW_MS = 60000
 
--- Whether the caller can skip the job because of this completion.
-local function satisfies_caller(completion)
-  if is_forced then
-    return false
+-- How soon after its occurrence a call must arrive to be taken for a scheduler's: ten minutes.
+local MAX_DELAY_MS = 600000
+
+-- One cron schedule in two time zones has periods that overlap. If each call counted toward its own
+-- period, a fleet in two zones would run the job twice. If the first completion covered the other
+-- zone's occurrence, a manual retry from a laptop would cancel the fleet's next run. Two rules
+-- prevent both:
+--
+-- 1. A call that overlaps the current period of another zone joins that period. It retries it if it
+--    has failed, and skips it if it has completed. A forced run repeats it.
+-- 2. A call from the job's home zone always counts toward its own period. That matters if the fleet
+--    has made no attempt at an occurrence, so that a laptop has found no period to join.
+--
+-- The home is where the scheduler is. Each attempt copies it from the previous one.
+
+-- Returns the period of the last attempt at the caller's cron schedule, with its zone and the job's
+-- home. If the attempt does not name its schedule, only the completion's period is known.
+local function last_period(attempt, completion)
+  if crontab and field(attempt, 'cron') == string.gsub(crontab, ' ', '_') then
+    return {
+      occurrence_ms = tonumber(field(attempt, 'occurrence')),
+      next_occurrence_ms = tonumber(field(attempt, 'next')),
+      zone = field(attempt, 'zone'),
+      home = field(attempt, 'home'),
+    }
   end
-  if occurrence_ms then
-    return (completion.occurrence_ms ~= nil and completion.occurrence_ms >= occurrence_ms)
-      or is_in_other_zone(completion, crontab, occurrence_ms)
+  return has_crontab(completion, crontab) and completion or nil
+end
+
+-- Returns the job's home if the caller begins an attempt after the `last` period, which may be nil.
+--
+-- The first call that is on time sets the home. A manual call can be on time by chance, so another
+-- zone needs two consecutive occurrences to take over.
+local function find_home(last, arrived_ms)
+  local home = last and last.home
+  if not zone or arrived_ms - occurrence_ms > MAX_DELAY_MS then
+    return home
   end
-  -- A run that completed while the caller was waiting for it counts even after its retention has
-  -- ended. With a short retention, the waiters would otherwise run the job one after another.
-  local was_waiting = queued_us ~= nil and completion.completed_us >= queued_us
-  return completion.left_ms > 0 or was_waiting
+  if not home or (last.zone == zone and last.next_occurrence_ms == occurrence_ms) then
+    return zone
+  end
+  return home
 end
 
 -- Two occurrences of one schedule in one time zone either have the same period, or periods that do
--- not overlap. The `completion` satisfies the caller, so its period ends after the caller's starts.
+-- not overlap. The period of an attempt can stand in for the `completion`.
 local function has_other_schedule(completion)
   if not occurrence_ms or completion.occurrence_ms >= next_occurrence_ms then
+    return false
+  end
+  if completion.next_occurrence_ms and completion.next_occurrence_ms <= occurrence_ms then
     return false
   end
   return completion.occurrence_ms ~= occurrence_ms
@@ -74,14 +108,43 @@ end
 -- The caller may be in the queue, and the lock may be reserved for it. The calls to `roll_back`
 -- below remove the caller, and pass such a reservation on to the next waiter.
 local completion = read_completion(completion_key, now_ms)
+local attempts = read_attempts(history)
 -- Without an occurrence, the caller would mistake an earlier night's completion for tonight's, and
 -- its attempt would hide that the job is overdue.
 if not occurrence_ms then
-  if (completion and completion.occurrence_ms) or has_scheduled_attempt(history) then
+  if (completion and completion.occurrence_ms) or has_scheduled_attempt(attempts) then
     roll_back(lock, record, waiters, queue_key, wake, owner)
     return {'schedule_required'}
   end
 end
+
+local last = last_period(attempts[1], completion)
+local home = find_home(last, queued_us and queued_us / 1000 or now_ms)
+-- A period without a zone may be the scheduler's, so it is never overruled.
+local is_at_home = last and last.zone and home and home == zone
+if last and not is_at_home and has_other_schedule(last) and now_ms < last.next_occurrence_ms then
+  roll_back(lock, record, waiters, queue_key, wake, owner)
+  return {'other_zone', last.occurrence_ms, last.next_occurrence_ms, last.zone or false}
+end
+
+-- Whether the caller can skip the job because of this completion.
+local function satisfies_caller(completion)
+  if is_forced then
+    return false
+  end
+  if occurrence_ms then
+    if completion.occurrence_ms and completion.occurrence_ms >= occurrence_ms then
+      return true
+    end
+    -- The caller is late for an occurrence in another zone's period, which has since ended.
+    return not is_at_home and has_crontab(completion, crontab) and has_other_schedule(completion)
+  end
+  -- A run that completed while the caller was waiting for it counts even after its retention has
+  -- ended. With a short retention, the waiters would otherwise run the job one after another.
+  local was_waiting = queued_us ~= nil and completion.completed_us >= queued_us
+  return completion.left_ms > 0 or was_waiting
+end
+
 if completion and satisfies_caller(completion) then
   roll_back(lock, record, waiters, queue_key, wake, owner)
   -- A wrong date must not disable the job silently until that date has come.
@@ -119,7 +182,7 @@ local value = protect_if_forgotten(lock, record, redis.call('GET', lock), seen)
 -- While another caller runs the job, its attempt may still succeed, so the limit applies only once
 -- the lock is available.
 if max_attempts and not is_forced and (not value or value == RESERVED_PREFIX .. owner) then
-  local count, latest = count_failures(history, occurrence_ms)
+  local count, latest = count_failures(attempts, occurrence_ms)
   if count >= max_attempts then
     roll_back(lock, record, waiters, queue_key, wake, owner)
     return {'exhausted', count, latest}
@@ -136,6 +199,15 @@ elseif reply[1] == 'granted' then
   if occurrence_ms then
     attempt = attempt .. ' occurrence=' .. format_integer(occurrence_ms)
       .. ' next=' .. format_integer(next_occurrence_ms)
+  end
+  if crontab then
+    attempt = attempt .. ' cron=' .. string.gsub(crontab, ' ', '_')
+  end
+  if zone then
+    attempt = attempt .. ' zone=' .. zone
+  end
+  if home then
+    attempt = attempt .. ' home=' .. home
   end
   if starts_any_time then
     attempt = attempt .. ' any_time=1'

@@ -26,8 +26,8 @@ pub(super) fn explain(runner: &Runner, options: &Once, skip: Skip) {
     if skip == Skip::OtherSchedule {
         report(&format!(
             "skipping {name:?}: it was completed under a different schedule or time zone; \
-             a name has one schedule, so unless you have just changed it, give each job its own \
-             name and each host the same --timezone"
+             a name has one schedule, so give each job its own name and each host the same \
+             --timezone; if you have moved the job to another zone, run 'leasehold forget'"
         ));
         return;
     }

@@ -40,14 +40,12 @@ local function encode_schedule(completion, crontab)
     .. format_integer(completion.next_occurrence_ms) .. ' ' .. crontab
 end
 
--- Returns whether `occurrence_ms` comes from the completion's own cron schedule, and yet falls
--- inside its period. Only another time zone explains that, and the work of that period is done.
-local function is_in_other_zone(completion, crontab, occurrence_ms)
-  if not (crontab and completion.schedule) then
+-- Returns whether the period of the `completion`, which may be nil, comes from this cron schedule.
+local function has_crontab(completion, crontab)
+  if not (completion and completion.schedule and crontab) then
     return false
   end
   return completion.schedule == encode_schedule(completion, crontab)
-    and completion.occurrence_ms < occurrence_ms and occurrence_ms < completion.next_occurrence_ms
 end
 
 local function make_permanent(key)
@@ -68,9 +66,7 @@ local function store_completion(key, old, new, now_us)
   end
   redis.call('HSET', key, 'holder', new.holder, 'completed', format_integer(now_us),
     'expires', format_integer(math.floor(now_us / 1000) + new.retention_ms))
-  -- A forced run from another time zone keeps the period. Its own would cover the next occurrence
-  -- of the hosts that normally run the job, and they would skip it.
-  if new.occurrence_ms and not (old and is_in_other_zone(old, new.crontab, new.occurrence_ms)) then
+  if new.occurrence_ms then
     redis.call('HSET', key, 'occurrence', format_integer(new.occurrence_ms),
       'next', format_integer(new.next_occurrence_ms))
     if new.crontab then

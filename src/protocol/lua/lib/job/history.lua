@@ -2,6 +2,9 @@
 -- of a holder and, with a schedule, its `occurrence`, the `next` one (Unix ms), and `any_time` if
 -- calls may start anywhere in between. The end of the attempt appends `outcome`, the optional
 -- `reason` or `panicked`, and `ended` (Unix microseconds). Forgetting the job appends `forgotten`.
+--
+-- With a cron schedule, an entry also has that schedule as `cron`, the time `zone` of its period,
+-- and the job's `home` zone, if those are known. job/acquire.lua explains them.
 
 -- The history holds one more, so that this many survive a rollback.
 local HISTORY_LENGTH = 20
@@ -12,43 +15,51 @@ local function has_ended(attempt)
   return field(attempt, 'outcome') ~= nil
 end
 
--- Returns whether an attempt that has not been forgotten had a schedule.
-local function has_scheduled_attempt(history)
-  local attempts = redis.call('HGETALL', history)
-  for i = 2, #attempts, 2 do
-    if field(attempts[i], 'occurrence') and not field(attempts[i], 'forgotten') then
+local function token_of(attempt)
+  return tonumber(field(attempt, 'token')) or 0
+end
+
+-- Returns the attempts that have not been forgotten, newest first.
+local function read_attempts(history)
+  local stored = redis.call('HGETALL', history)
+  local attempts = {}
+  for i = 2, #stored, 2 do
+    if not field(stored[i], 'forgotten') then
+      attempts[#attempts + 1] = stored[i]
+    end
+  end
+  table.sort(attempts, function(a, b)
+    return token_of(a) > token_of(b)
+  end)
+  return attempts
+end
+
+local function has_scheduled_attempt(attempts)
+  for _, attempt in ipairs(attempts) do
+    if field(attempt, 'occurrence') then
       return true
     end
   end
   return false
 end
 
-local function token_of(attempt)
-  return tonumber(field(attempt, 'token')) or 0
-end
-
--- Returns the number of unforgotten attempts at `occurrence_ms` since the last success, and the
--- latest of them. `occurrence_ms` is nil without a schedule. No attempt may be running.
-local function count_failures(history, occurrence_ms)
-  local attempts = redis.call('HGETALL', history)
+-- Returns the number of `attempts` at `occurrence_ms` since the last success, and the latest of
+-- them. `occurrence_ms` is nil without a schedule. No attempt may be running.
+local function count_failures(attempts, occurrence_ms)
   local last_success = 0
-  for i = 2, #attempts, 2 do
-    if field(attempts[i], 'outcome') == 'succeeded' then
-      last_success = math.max(last_success, token_of(attempts[i]))
+  for _, attempt in ipairs(attempts) do
+    if field(attempt, 'outcome') == 'succeeded' then
+      last_success = math.max(last_success, token_of(attempt))
     end
   end
   local count = 0
   local latest = nil
-  for i = 2, #attempts, 2 do
-    local attempt = attempts[i]
+  for _, attempt in ipairs(attempts) do
     -- Without a schedule, both sides are nil, so all unscheduled attempts match.
     local is_same_occurrence = tonumber(field(attempt, 'occurrence')) == occurrence_ms
-    if is_same_occurrence and token_of(attempt) > last_success
-      and not field(attempt, 'forgotten') then
+    if is_same_occurrence and token_of(attempt) > last_success then
       count = count + 1
-      if token_of(attempt) >= token_of(latest) then
-        latest = attempt
-      end
+      latest = latest or attempt
     end
   end
   return count, latest
