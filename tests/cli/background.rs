@@ -127,6 +127,125 @@ fn script_can_redirect_every_low_descriptor(
     run.send("\n").finish().success();
 }
 
+/// Only bash can name a descriptor above 9, so it redirects those before it starts the `shell`.
+#[rstest]
+fn script_can_use_every_customary_descriptor(
+    #[from(scripts)] cli: Cli,
+    #[values("sh", "dash", "bash")] shell: &str,
+) {
+    if !require(&cli, shell) {
+        return;
+    }
+    let redirect = r#"for fd in {3..8} {10..20} 100 200 255; do eval "exec $fd>log"; done"#;
+    cli.write("redirect", redirect);
+    let script = format!(r#". ./redirect; exec {shell} -c "./work &""#);
+    let mut run = cli.spawn(&format!("run job -- bash -c '{script}' 9<&0"));
+    run.stderr.expect("waiting for its background processes");
+    assert!(cli.is_locked());
+    run.send("\n").finish().success();
+}
+
+#[rstest]
+fn pipe_fits_a_low_limit_on_open_files(#[from(scripts)] cli: Cli) {
+    let mut run = cli.sh("exec 9<&0; ulimit -n 40; exec leasehold run job -c './work &'");
+    run.stderr.expect("waiting for its background processes");
+    run.send("\n").finish().success();
+}
+
+#[rstest]
+fn setsid_has_the_status_of_its_command(
+    cli: Cli,
+    #[values("-- setsid false", "-c 'setsid false'", "-c 'exec setsid false'")] command: &str,
+) {
+    if require(&cli, "setsid") {
+        cli.run(&format!("once job {command}")).code(1);
+        assert_eq!(cli.ok("once job -- echo ran"), "ran\n");
+    }
+}
+
+#[rstest]
+fn signal_reaches_the_command_of_setsid(
+    cli: Cli,
+    #[values(Signal::INT, Signal::TERM)] signal: Signal,
+) {
+    if require(&cli, "setsid") {
+        let mut run = cli.spawn(&format!("run job -- setsid sh -c '{IDLE}'"));
+        run.stdout.expect("up");
+        run.signal(signal).finish().code(128 + signal.as_raw());
+    }
+}
+
+const CREDENTIAL_CACHE: &str = r"printf 'url=https://example.com\nusername=a\npassword=b\n' |
+    git credential-cache --timeout 60 --socket $PWD/cache/socket store";
+
+#[rstest]
+#[case::watchdog("sleep", "sleep 60 &")]
+#[case::ssh_agent("ssh-agent", "ssh-agent -a agent >/dev/null")]
+#[case::credential_cache("git", CREDENTIAL_CACHE)]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
+fn successful_command_is_not_repeated_because_of_its_leftovers(
+    cli: Cli,
+    #[case] program: &str,
+    #[case] leftover: &str,
+) {
+    if !require(&cli, program) {
+        return;
+    }
+    cli.write("script", format!("echo work >>log; {leftover}"));
+    let once = "once --max-hold 4 job -- sh script";
+    let hosts = [(); 3].map(|()| cli.spawn(once));
+    let explanation = ["the command succeeded", "--close", &format!(" {program}")];
+    let mut codes = hosts.map(|mut host| {
+        let run = host.finish();
+        let code = run.get_output().status.code().unwrap();
+        assert_contains_all(&stderr(run), &explanation);
+        code
+    });
+    codes.sort_unstable();
+    assert_eq!(codes, [70, 70, 124]);
+    cli.fails(once, 70, "--force");
+    assert_eq!(std::fs::read(cli.path("log")).unwrap(), b"work\n");
+    let status = cli.run("status").code(2);
+    let table = String::from_utf8_lossy(&status.get_output().stdout);
+    assert_contains_all(&table, &explanation);
+}
+
+#[rstest]
+fn stopped_leftovers_end_the_retries_of_one_attempt_and_one_occurrence(mut cli: Cli) {
+    let stop_leftovers = |cli: &Cli, once: &str| {
+        let mut run = cli.spawn(&format!("{once} job -c 'sleep 60 &'"));
+        run.stderr.expect("waiting for its background processes");
+        run.signal(Signal::TERM).finish().code(143);
+    };
+    let once = "once --schedule '0 3,4 * * *'";
+    cli.set("TZ", crate::once::zone_at_hour(9));
+    stop_leftovers(&cli, once);
+    cli.fails(&format!("{once} job -- true"), 70, "signal 15");
+    cli.run(&format!("{once} --force job -- false")).code(1);
+    stop_leftovers(&cli, once);
+    assert_eq!(
+        cli.ok("once --schedule '0 5 * * *' job -- echo ran"),
+        "ran\n"
+    );
+}
+
+#[rstest]
+fn command_that_exits_with_0_at_its_timeout_is_retried(cli: Cli) {
+    let script = "trap \"exit 0\" TERM; sleep 60 & wait";
+    cli.run(&format!("once --max-hold 1 job -c '{script}'"))
+        .code(124);
+    assert_eq!(cli.ok("once job -- echo ran"), "ran\n");
+}
+
+#[rstest]
+fn lost_lock_allows_a_takeover_from_background_work(cli: Cli) {
+    let mut run = cli.spawn("once --ttl 6 job -c 'sleep 60 &'");
+    run.stderr.expect("waiting for its background processes");
+    assert!(cli.client.job("job").force_unlock().unwrap());
+    run.finish().code(75);
+    assert_eq!(cli.ok("once job -- echo ran"), "ran\n");
+}
+
 #[rstest]
 fn command_inherits_no_low_descriptor(cli: Cli) {
     let list = "for fd in 3 4 5 6 7 8 9; do if (: >&$fd) 2>/dev/null; then echo $fd; fi; done";

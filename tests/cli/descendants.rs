@@ -59,7 +59,7 @@ fn assert_names_the_work(cli: &Cli, log: &str, signal: &str) {
 /// Starts the next holder, which checks for survivors as soon as it holds the lock.
 fn enqueue_successor(cli: &Cli, subcommand: &str) -> Process {
     let successor = cli.spawn(&format!("{subcommand} job {SURVIVORS}"));
-    if subcommand == "once" {
+    if subcommand.starts_with("once") {
         wait_for_queue(1, || cli.client.job("job").inspect());
     } else {
         wait_for_queue(1, || cli.mutex().inspect());
@@ -341,6 +341,44 @@ fn daemons_live_on(#[from(scripts)] cli: Cli, #[case] subcommand: &str, #[case] 
     cli.sh("kill $(cat pids)").finish().success();
 }
 
+#[rstest]
+#[case::failure("3\n", None, 3)]
+#[case::signal("", Some(Signal::TERM), 143)]
+fn close_spares_only_the_daemon_of_a_failed_job(
+    #[from(scripts)] cli: Cli,
+    #[case] input: &str,
+    #[case] signal: Option<Signal>,
+    #[case] code: i32,
+    #[values(Cli::sh, Cli::terminal)] spawn: fn(&Cli, &str) -> Process,
+) {
+    let mut run = spawn(
+        &cli,
+        "exec leasehold once --close --kill-after 0.2 job -- ./escape stubborn",
+    );
+    run.stdout.expect("up");
+    run.send(input);
+    if let Some(signal) = signal {
+        run.signal(signal);
+    }
+    assert_eq!(run.wait().code(), Some(code));
+    let mut survivors = pids(&cli);
+    survivors.retain(|pid| is_alive(pid));
+    let [daemon] = &survivors[..] else {
+        panic!("{survivors:?}");
+    };
+    let pid = Pid::from_raw(daemon.parse().unwrap());
+    assert_eq!(getsid(pid).ok(), pid);
+    cli.sh(&format!("kill -9 {daemon}")).finish().success();
+}
+
+#[rstest]
+fn close_spares_nothing_if_the_lock_is_lost_under_the_command(#[from(scripts)] cli: Cli) {
+    let mut run = cli.start("run --close --ttl 6 --kill-after 0.2", "./escape stubborn");
+    assert!(cli.mutex().force_unlock().unwrap());
+    run.finish().code(75);
+    assert!(!pids(&cli).iter().any(|pid| is_alive(pid)));
+}
+
 /// A shell's background processes ignore SIGINT, and would continue the work without the lock.
 #[rstest]
 fn handled_ctrl_c_spares_no_daemons_as_the_man_page_says(#[from(scripts)] cli: Cli) {
@@ -455,6 +493,15 @@ fn suspension_spares_work_that_needs_no_lock(
     cli.sh("kill $(cat pids)").finish().success();
 }
 
+/// A job whose command has succeeded runs again only by force.
+fn forced(subcommand: &str) -> &str {
+    if subcommand == "once" {
+        "once --force"
+    } else {
+        subcommand
+    }
+}
+
 /// Starts a run whose command leaves stubborn work behind, and waits until leasehold says so.
 fn await_background(cli: &Cli, spawn: fn(&Cli, &str) -> Process, args: &str) -> Process {
     let run = format!("leasehold {args} --kill-after 0.2 job -c 'echo 0 | ./escape stubborn'");
@@ -475,7 +522,7 @@ fn signal_ends_background_work_before_the_release(
     #[case] signal: Signal,
 ) {
     let mut run = await_background(&cli, Cli::sh, subcommand);
-    let mut successor = enqueue_successor(&cli, subcommand);
+    let mut successor = enqueue_successor(&cli, forced(subcommand));
     run.signal(signal);
     successor
         .finish()
@@ -491,7 +538,7 @@ fn ctrl_c_ends_background_work_before_the_release(
     #[values("run", "once")] subcommand: &str,
 ) {
     let mut run = await_background(&cli, Cli::terminal, subcommand);
-    let mut successor = enqueue_successor(&cli, subcommand);
+    let mut successor = enqueue_successor(&cli, forced(subcommand));
     run.send("\x03");
     successor
         .finish()
@@ -516,7 +563,7 @@ fn hold_limit_ends_background_work(
     #[values("run", "once")] subcommand: &str,
 ) {
     let mut run = await_background(&cli, Cli::sh, &format!("{subcommand} --max-hold 6"));
-    cli.run(&format!("{subcommand} job {SURVIVORS}"))
+    cli.run(&format!("{} job {SURVIVORS}", forced(subcommand)))
         .success()
         .stdout("")
         .stderr("abandoned\n");

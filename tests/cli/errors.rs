@@ -342,3 +342,21 @@ fn renamed_command_is_named_as_a_cause(cli: Cli) {
         "rename-command",
     );
 }
+
+#[rstest]
+#[case("job\r", "a carriage return")]
+#[case("\u{feff}job", "a byte order mark")]
+fn name_from_a_windows_file_can_be_removed_but_not_run(
+    cli: Cli,
+    #[case] name: &str,
+    #[case] character: &str,
+) {
+    for subcommand in ["run", "run --shared", "run --permits 2", "once"] {
+        cli.fails(&format!("{subcommand} '{name}' -- echo ran"), 64, character);
+    }
+    let run = cli.client.job(name).begin(TIMEOUT).unwrap().unwrap();
+    run.complete().unwrap();
+    for subcommand in ["status", "show", "history", "forget"] {
+        cli.ok(&format!("{subcommand} '{name}'"));
+    }
+}

@@ -16,6 +16,8 @@ pub(crate) struct ProcessInfo {
     pub(crate) birth: Birth,
     pub(crate) parent: Option<Pid>,
     pub(crate) group: Option<Pid>,
+    /// This is 0 for a session that began outside our PID namespace.
+    pub(crate) session: i32,
     pub(crate) is_zombie: bool,
 }
 
@@ -60,7 +62,7 @@ pub(crate) fn shares_pipe(pid: Pid, pipe: BorrowedFd) -> Option<bool> {
     Some(false)
 }
 
-/// Parses `PID (NAME) STATE PARENT GROUP …`, where the name may contain any byte. The start time
+/// Parses `PID (NAME) STATE PARENT GROUP SESSION …`, where the name may contain any byte. The start time
 /// is field 22.
 fn parse_stat(pid: Pid, stat: &[u8]) -> Option<ProcessInfo> {
     let stat = String::from_utf8_lossy(stat);
@@ -69,14 +71,16 @@ fn parse_stat(pid: Pid, stat: &[u8]) -> Option<ProcessInfo> {
     let state = fields.next()?;
     let parent = fields.next()?;
     let group = fields.next()?;
-    // This is field 22 in proc_pid_stat(5), and `group` was field 5.
-    let start_time = fields.nth(16)?.parse().ok()?;
+    let session = fields.next()?.parse().ok()?;
+    // This is field 22 in proc_pid_stat(5), and `session` was field 6.
+    let start_time = fields.nth(15)?.parse().ok()?;
     Some(ProcessInfo {
         pid,
         name: name.into(),
         birth: (start_time, pid.as_raw_nonzero().get()),
         parent: parse_pid(parent),
         group: parse_pid(group),
+        session,
         is_zombie: state == "Z",
     })
 }
@@ -99,6 +103,7 @@ mod tests {
             birth: (22, 7),
             parent: Pid::from_raw(5),
             group: None,
+            session: 6,
             is_zombie: false,
         };
         let stat = b"7 (\xff) Z 1 1\n) S 5 -1 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23";

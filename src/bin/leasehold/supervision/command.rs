@@ -83,6 +83,20 @@ impl UserCommand {
         label
     }
 
+    /// Returns whether the command is setsid(1), or a shell command that starts with it.
+    pub(super) fn is_setsid(&self) -> bool {
+        let mut program = self.program.as_os_str();
+        if self.is_shell {
+            let script = self.arguments.last().and_then(|script| script.to_str());
+            let mut words = script.unwrap_or_default().split_whitespace();
+            program = words
+                .find(|word| *word != "exec")
+                .unwrap_or_default()
+                .as_ref();
+        }
+        Path::new(program).ends_with("setsid")
+    }
+
     /// Runs in the reaper.
     pub(super) fn spawn(&self, group: Group) -> io::Result<Pid> {
         let program = &self.program;

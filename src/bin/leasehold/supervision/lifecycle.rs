@@ -156,6 +156,11 @@ impl Lifecycle {
         Some(target)
     }
 
+    /// Returns whether all processes have been asked to terminate.
+    pub(super) fn is_terminating(&self) -> bool {
+        matches!(self.phase, Phase::KillAt(_))
+    }
+
     /// Returns the next action. All orders that were sent before `now` must have been obeyed, so
     /// that a reaper that was stalled does not overlook a renewal.
     pub(super) fn poll(&mut self, now: Duration, processes: Processes) -> Action {

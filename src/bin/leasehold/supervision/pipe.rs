@@ -4,12 +4,16 @@
 //! has closed that. A pipe has the same lifetime: its reader sees EOF once the last writer is gone.
 
 use std::io::{self, PipeReader, Read};
-use std::os::fd::{AsFd, BorrowedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
 
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd, ioctl_fionbio};
 
-/// Scripts redirect the lower descriptors, as in `exec 3>log`, which would close the pipe.
-const MIN_DESCRIPTOR: RawFd = 10;
+/// The descriptor that the command inherits, unless it is taken or exceeds the limit on open files.
+///
+/// A script that redirects this descriptor closes the pipe, so it is none that scripts choose: they
+/// use the low ones, and round numbers such as 100 and 200. It is below 64, because some daemons
+/// close only that many descriptors when they detach.
+const DESCRIPTOR: RawFd = 47;
 
 /// The reaper's end of the pipe. The default is a pipe that has already closed.
 #[derive(Default)]
@@ -20,7 +24,7 @@ impl Pipe {
     pub(super) fn inherited_by<T>(spawn: impl FnOnce() -> io::Result<T>) -> io::Result<(Self, T)> {
         let (reader, writer) = io::pipe()?;
         ioctl_fionbio(&reader, true)?;
-        let inherited = fcntl_dupfd_cloexec(writer, MIN_DESCRIPTOR)?;
+        let inherited = duplicate(writer.into())?;
         // The reaper has one thread, so no other child can inherit this before it is dropped.
         fcntl_setfd(&inherited, FdFlags::empty())?;
         Ok((Self(Some(reader)), spawn()?))
@@ -39,5 +43,16 @@ impl Pipe {
     /// Returns the descriptor, which becomes readable at EOF, unless that has been seen already.
     pub(super) fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         self.0.as_ref().map(AsFd::as_fd)
+    }
+}
+
+/// Moves `writer` to the first free descriptor from [`DESCRIPTOR`] on, or else to the highest one.
+fn duplicate(writer: OwnedFd) -> io::Result<OwnedFd> {
+    let mut lowest = DESCRIPTOR;
+    loop {
+        match fcntl_dupfd_cloexec(&writer, lowest) {
+            Err(_) if lowest > 3 => lowest -= 1,
+            result => return Ok(result?),
+        }
     }
 }

@@ -72,6 +72,8 @@ pub(super) enum Event {
     /// 2. The reaper blocks while it prints the notice of a SIGTERM.
     /// 3. The lease expires, and the reaper never sends SIGKILL.
     Notice(String),
+    /// These processes were sent SIGTERM. It is reported as a notice is.
+    Terminated { processes: String },
     /// The command has exited, but background work still has its pipe, and so keeps the lock.
     Background,
     /// That work is taking long enough to tell the user. Not every system can name its processes.

@@ -13,7 +13,7 @@ use signal_hook::consts::{SIGKILL, SIGTERM};
 
 use super::REAPER_NAME;
 use super::command::UserCommand;
-use super::descendants::{Descendants, KILL_TIMEOUT};
+use super::descendants::{Descendants, KILL_TIMEOUT, notice};
 use super::handle::ReaperHandle;
 use super::protocol::{CHECK_INTERVAL, Event, Order, Policy, Request, boot_time};
 use super::signals::{Received, Signals};
@@ -30,13 +30,23 @@ pub(crate) enum Outcome {
     /// The command was terminated because of `--max-hold`.
     TimedOut {
         reason: String,
+        leftovers: Option<Leftovers>,
     },
     /// The command had exited, and this signal ended its background work.
-    Interrupted(i32),
+    Interrupted {
+        signal: i32,
+        leftovers: Option<Leftovers>,
+    },
     /// The lock was lost or about to expire while the command was running.
     LockLost,
     /// A process survived SIGKILL, so the lock must not be released.
     Unkillable,
+}
+
+/// The background processes that were stopped after their command had exited with 0.
+pub(crate) struct Leftovers {
+    /// Not every system can name them.
+    pub(crate) names: Option<String>,
 }
 
 /// Runs `command` until it and its background work have exited, and its other descendants are gone
@@ -118,23 +128,35 @@ enum Stage {
 impl Supervisor<'_> {
     fn run(&mut self, command: &UserCommand) -> Result<Outcome> {
         let mut timed_out = None;
+        let mut names = None;
         loop {
             let event = self.next_event();
             match event.unwrap_or_else(|error| self.take_over(error)) {
                 Event::Spawned { pid, is_subreaper } => self.reaper.record_spawn(pid, is_subreaper),
                 Event::Notice(notice) => report(&notice),
+                Event::Terminated { processes } => {
+                    report(&notice("SIGTERM", &processes));
+                    names = Some(processes);
+                }
                 Event::TimedOut => {
                     let limit = format_duration(self.options.max_hold.unwrap_or_default());
                     let name = self.lease().name();
                     let reason = format!("timed out after {limit}");
-                    report(&format!("the command for {name:?} {reason} (--max-hold)"));
-                    timed_out = Some(Outcome::TimedOut { reason });
+                    let subject = match self.stage {
+                        Stage::Command => "the command",
+                        _ => "the background work",
+                    };
+                    report(&format!("{subject} for {name:?} {reason} (--max-hold)"));
+                    timed_out = Some(reason);
                 }
                 // A command can handle Ctrl-C and exit before the reaper has learned of the signal.
                 // Its status then stands, as it does if the order arrives first.
                 Event::Background if self.signals.termination().is_some() => {}
                 Event::Background => self.stage = Stage::Background,
-                Event::LongBackground { processes } => self.report_background(processes),
+                Event::LongBackground { processes } => {
+                    self.report_background(processes.as_deref());
+                    names = processes;
+                }
                 // This event can cross an order:
                 //
                 // 1. The command exits and leaves processes behind, which the reaper reports.
@@ -149,8 +171,15 @@ impl Supervisor<'_> {
                 }
                 Event::Exited { wait_status } | Event::Detached { wait_status } => {
                     let status = ExitStatus::from_raw(wait_status);
-                    let interrupted = self.interruption().map(Outcome::Interrupted);
-                    return Ok(timed_out.or(interrupted).unwrap_or(Outcome::Exited(status)));
+                    // A command that exits with 0 once it is told to stop has not succeeded. The
+                    // reaper reports no background work for it, so the stage does not change.
+                    let has_succeeded = status.success() && self.stage != Stage::Command;
+                    let leftovers = has_succeeded.then_some(Leftovers { names });
+                    return Ok(match (timed_out, self.interruption()) {
+                        (Some(reason), _) => Outcome::TimedOut { reason, leftovers },
+                        (None, Some(signal)) => Outcome::Interrupted { signal, leftovers },
+                        (None, None) => Outcome::Exited(status),
+                    });
                 }
                 Event::Expired if self.reaper.descendants.is_none() => {
                     let message = "the lease expired before the command could start";
@@ -252,7 +281,7 @@ impl Supervisor<'_> {
         }
     }
 
-    fn report_background(&self, processes: Option<String>) {
+    fn report_background(&self, processes: Option<&str>) {
         let name = self.lease().name();
         let processes = processes.map_or(String::new(), |names| format!(": {names}"));
         let job = if self.is_part_of_job {

@@ -91,6 +91,13 @@ local function has_other_schedule(completion)
     or completion.next_occurrence_ms ~= next_occurrence_ms
 end
 
+-- Whether an `attempt`, which may be nil, has failed only because the CLI had to stop what its
+-- command left in the background. A retry would repeat the work, and then fail in the same way.
+local function has_done_its_work(attempt)
+  local reason = string.gsub(field(attempt, 'reason') or '', '%%20', ' ')
+  return string.find(reason, '^the command succeeded, but leasehold stopped') ~= nil
+end
+
 -- If the reply to a grant is lost, the caller sends a rollback and retries under a new owner ID.
 -- The retry can overtake the rollback. It would then wait for the caller's own lease, or count an
 -- attempt that never ran toward `max_attempts`, so it performs those rollbacks itself.
@@ -181,9 +188,9 @@ local value = protect_if_forgotten(lock, record, redis.call('GET', lock), seen)
 
 -- While another caller runs the job, its attempt may still succeed, so the limit applies only once
 -- the lock is available.
-if max_attempts and not is_forced and (not value or value == RESERVED_PREFIX .. owner) then
+if not is_forced and (not value or value == RESERVED_PREFIX .. owner) then
   local count, latest = count_failures(attempts, occurrence_ms)
-  if count >= max_attempts then
+  if (max_attempts and count >= max_attempts) or has_done_its_work(latest) then
     roll_back(lock, record, waiters, queue_key, wake, owner)
     return {'exhausted', count, latest}
   end

@@ -8,7 +8,7 @@ use leasehold::Client;
 use super::progress::Progress;
 use crate::args::plan::{Mode, Plan};
 use crate::connection::ConnectionArgs;
-use crate::failure::{Failure, Result, UNAVAILABLE};
+use crate::failure::{Failure, Result, UNAVAILABLE, USAGE};
 use crate::output::stderr::report;
 use crate::supervision::command::UserCommand;
 use crate::supervision::descendants::Group;
@@ -38,6 +38,9 @@ impl<'a> Runner<'a> {
     ) -> Result<(ReaperHandle, Self)> {
         #[allow(clippy::disallowed_methods, reason = "only a diagnostic")]
         let started_at = SystemTime::now();
+        for name in plan.names() {
+            check_name(name)?;
+        }
         if !matches!(plan.mode, Mode::Any(_) | Mode::Job(_)) && plan.name.contains(',') {
             let hint = "only --any treats it as a list";
             report(&format!("{:?} names a single lock; {hint}", plan.name));
@@ -71,4 +74,19 @@ impl<'a> Runner<'a> {
         };
         Ok((reaper, runner))
     }
+}
+
+/// Rejects what a name picks up from a list that was saved on Windows. It would look like the
+/// intended name, but be another lock. The other subcommands accept it, to inspect or remove that.
+fn check_name(name: &str) -> Result<()> {
+    let character = if name.contains('\r') {
+        "a carriage return (U+000D)"
+    } else if name.contains('\u{feff}') {
+        "a byte order mark (U+FEFF)"
+    } else {
+        return Ok(());
+    };
+    let hint = "remove it; if the name comes from a file, check how that was saved";
+    let message = format!("the name {name:?} contains {character}; {hint}");
+    Err(Failure::new(USAGE, message))
 }
