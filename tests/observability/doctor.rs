@@ -91,6 +91,38 @@ fn reports_eviction_and_memory_pressure() {
     assert_eq!(severity(&client, "nearly out of memory"), Some(Advisory));
 }
 
+/// Redis Cloud omits the limit from `INFO`, and can omit the policy too.
+#[rstest]
+#[case::no_limit(&[("maxmemory:", "x:"), (":noeviction", ":volatile-lru")], "volatile-lru", Unsafe)]
+#[case::no_policy(&[("maxmemory", "x")], "cannot tell", Advisory)]
+#[case::evicted(&[("maxmemory", "x"), ("evicted_keys:0", "evicted_keys:1")], "evicted", Unsafe)]
+fn reports_eviction_on_a_server_that_hides_its_settings(
+    #[case] edits: &[(&str, &str)],
+    #[case] text: &str,
+    #[case] expected: Severity,
+) {
+    let (redis, client) = healthy_server();
+    let mut info: String = redis.query("INFO");
+    for (old, new) in edits {
+        info = info.replace(old, new);
+    }
+    let reply = reply_with(&format!("${}\r\n{info}", info.len()));
+    redis.proxy.always(named("INFO"), reply);
+    assert_eq!(severity(&client, text), Some(expected));
+}
+
+#[test]
+fn reports_a_connected_replica_that_does_not_acknowledge() {
+    let servers = Replicated::start();
+    let client = client_with_long_timeouts(servers.node.builder().min_replicas(0));
+    assert_eq!(severity(&client, "not acknowledged"), None);
+    servers.replica.pause().unwrap();
+    let text = format!(":{}, which has not acknowledged", servers.replica.port());
+    eventually("doctor reports the replica", || {
+        severity(&client, &text) == Some(Advisory)
+    });
+}
+
 #[test]
 fn reports_missing_persistence_unless_restarts_are_quarantined() -> TestResult {
     let redis = ProxiedServer::start();

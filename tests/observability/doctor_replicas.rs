@@ -476,11 +476,45 @@ fn notes_a_working_replica_that_is_not_announced(
     eventually("the replica is missed", || {
         !replica_findings(&client).is_empty()
     });
-    assert_reports(&client, Advisory, "some replicas were not examined");
+    assert_reports(&client, Advisory, "online but not announced");
 
     // An announced replica that has lost its link to the primary does not make up for it.
     deployment.stop_replication(deployment.other_replica());
-    assert_reports(&client, Advisory, "some replicas were not examined");
+    let findings = format!("{:?}", replica_findings(&client));
+    assert!(findings.contains("only 0 of the 1"), "{findings}");
+}
+
+#[rstest]
+#[ignore = "long tier"]
+fn notes_a_listed_replica_that_cannot_authenticate(
+    #[values(Kind::Sentinel, Kind::Cluster)] kind: Kind,
+) {
+    let deployment = Deployment::start(kind);
+    deployment.stop_replication(deployment.replica());
+    let port = deployment.replica().port();
+    let text = format!(":{port} is listed but does not acknowledge");
+    let note = assert_reports(&deployment.client(), Advisory, &text);
+    assert!(note.remedy.contains("masterauth"), "{note:?}");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn notes_a_ghost_until_it_is_forgotten() {
+    let deployment = Deployment::start(Kind::Cluster);
+    let id: String = deployment.replica().query("CLUSTER MYID");
+    deployment.replica().query::<()>("CLUSTER RESET HARD");
+    eventually("the primary has lost the address", || {
+        let nodes: String = deployment.primary().query("CLUSTER NODES");
+        nodes.contains("noaddr")
+    });
+    let note = assert_reports(&deployment.client(), Advisory, "is a ghost");
+    let forget = format!("CLUSTER FORGET {id}");
+    assert!(note.remedy.contains(&forget), "{note:?}");
+    for node in [deployment.primary(), deployment.other_replica()] {
+        // Since Redis 7.2, the second node may have heard of it from the first.
+        let _ = try_query::<()>(&mut node.connection(), &forget);
+    }
+    wait_for_approval(&deployment.client());
 }
 
 #[test]

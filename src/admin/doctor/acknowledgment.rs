@@ -2,20 +2,40 @@
 
 use std::time::Duration;
 
+use redis::InfoDict;
+
 use super::finding::Severity;
 use super::node::NodeChecks;
+use super::online::online_replicas;
 use crate::backend::ReplicaTiming;
-use crate::error::{Remedy, Result};
+use crate::error::Result;
 use crate::protocol::Keys;
 
 /// A replica in the same data center answers sooner.
 const MAX_REPLICA_DELAY: Duration = Duration::from_millis(10);
+/// How often the wait for the replicas is measured.
+const SAMPLES: usize = 5;
+/// A healthy replica acknowledges every second, and `INFO` rounds that time to whole seconds.
+const MIN_SILENCE_SECS: u64 = 3;
 
 impl NodeChecks<'_> {
+    /// Reports the replicas that are still connected, but have stopped acknowledging.
+    pub(super) fn check_silent_replicas(&mut self, info: &InfoDict) {
+        for replica in online_replicas(info).filter(|it| it.lag_secs >= MIN_SILENCE_SECS) {
+            let problem = format!(
+                "lists the replica {}, which has not acknowledged for {} s, so promoting it can \
+                 lose locks",
+                replica.address, replica.lag_secs
+            );
+            let remedy = "repair or remove that replica before the next failover";
+            self.report(Severity::Advisory, &problem, remedy);
+        }
+    }
+
     /// `keys` must be served by this node.
     pub(super) fn check_acknowledgment(&mut self, keys: &Keys) -> Result<()> {
         let mut delays = Vec::new();
-        for _ in 0..3 {
+        for _ in 0..SAMPLES {
             match self.node.time_replicas(keys, self.backend.budget())? {
                 ReplicaTiming::Acknowledged(delay) => delays.push(delay),
                 // The checks of each replica say what is wrong with it.
@@ -30,15 +50,13 @@ impl NodeChecks<'_> {
                 }
             }
         }
-        if let Some(delay) = delays
-            .into_iter()
-            .min()
-            .filter(|&it| it >= MAX_REPLICA_DELAY)
-        {
-            self.advise(
-                Remedy::IgnoreReplicas,
-                &format!("has a distant replica, which adds {delay:.0?} to every acquire"),
-                "move it closer; min_replicas(0) saves that time, but a failover can then lose locks",
+        delays.sort_unstable();
+        let median = delays[SAMPLES / 2];
+        if median >= MAX_REPLICA_DELAY {
+            self.report(
+                Severity::Advisory,
+                &format!("has a distant replica, which adds a median of {median:.0?} to acquires"),
+                "move the slowest replica closer to the primary, or reduce its load",
             );
         }
         Ok(())

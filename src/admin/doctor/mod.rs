@@ -5,6 +5,7 @@ mod census;
 mod cluster;
 mod finding;
 mod node;
+mod online;
 mod persistence;
 mod probe;
 mod redundancy;
@@ -13,11 +14,12 @@ mod sentinel;
 mod server;
 
 use self::census::Census;
-use self::cluster::cluster_replicas;
+use self::cluster::{check_ghosts, cluster_replicas};
 pub use self::finding::{Finding, Severity};
 use self::node::NodeChecks;
+use self::online::working_replicas;
 use self::probe::{honors_watch, keys_on, probe};
-use self::redundancy::{check_majority, working_replicas};
+use self::redundancy::check_majority;
 use self::replicas::{check_replicas, replication_id};
 use self::sentinel::check_sentinels;
 use super::is_cluster;
@@ -81,6 +83,7 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
     } else if let Some(cluster) = backend.cluster() {
         let replicas = cluster_replicas(cluster, &census.cluster_nodes);
         findings.extend(check_replicas(client, replicas, &census));
+        findings.extend(check_ghosts(&census.cluster_nodes));
     }
     findings.extend(check_majority(backend, nodes.len()));
     if let Err(finding) = probe(client) {
@@ -108,6 +111,7 @@ impl NodeChecks<'_> {
         };
         self.check_identity(&info, &mut census.run_ids);
         self.check_settings(&info);
+        self.check_silent_replicas(&info);
         census.replication_ids.insert(replication_id(&info));
         census.working_replicas.extend(working_replicas(&info));
         if self.backend.topology_kind() == TopologyKind::Cluster {

@@ -79,14 +79,6 @@ impl<'a> NodeChecks<'a> {
         });
     }
 
-    /// Like [`suggest`](Self::suggest), for a setting that is safe.
-    pub(super) fn advise(&mut self, recommends: Remedy, problem: &str, remedy: &str) {
-        self.findings.push(Finding {
-            recommends: Some(recommends),
-            ..self.finding(Severity::Advisory, problem, remedy)
-        });
-    }
-
     fn finding(&self, severity: Severity, problem: &str, remedy: &str) -> Finding {
         Finding {
             severity,

@@ -6,14 +6,12 @@ use redis::InfoDict;
 
 use super::finding::{Finding, Severity};
 use super::node::NodeChecks;
+use super::online::working_replicas;
 use super::server::version;
 use crate::admin::is_cluster;
 use crate::backend::{Backend, TopologyKind};
 use crate::error::Remedy;
 
-/// A replica acknowledges every second, but stays listed for a minute after its host has died. This
-/// is the default of `min-replicas-max-lag`.
-const MAX_REPLICA_LAG_SECS: u64 = 10;
 /// The time from the agreement that a primary has failed until a lease is renewed on its successor.
 const ELECTION_AND_RENEWAL: Duration = Duration::from_secs(3);
 /// The smallest group that still has a majority without one of its members.
@@ -185,25 +183,6 @@ fn spare_replica_remedy(required: u64) -> String {
     )
 }
 
-/// Returns the `host:port` of each replica that has finished its initial sync and is acknowledging
-/// writes.
-pub(super) fn working_replicas(info: &InfoDict) -> Vec<String> {
-    let address_if_working = |replica: String| {
-        let field = |name| {
-            replica
-                .split(',')
-                .find_map(|field| field.strip_prefix(name))
-        };
-        let lag = field("lag=").and_then(|lag| lag.parse().ok()).unwrap_or(0);
-        if field("state=")? != "online" || lag > MAX_REPLICA_LAG_SECS {
-            return None;
-        }
-        Some(format!("{}:{}", field("ip=")?, field("port=")?))
-    };
-    let replicas = (0..).map_while(|index: u32| info.get::<String>(&format!("slave{index}")));
-    replicas.filter_map(address_if_working).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -222,16 +201,5 @@ mod tests {
         let ttl = |topology, secs| ttl_to_outlast(topology, Duration::from_secs(secs)).as_secs();
         assert_eq!(ttl(TopologyKind::Sentinel, 30), 49);
         assert_eq!(ttl(TopologyKind::Cluster, 15), 38);
-    }
-
-    #[test]
-    fn replica_that_is_syncing_or_lagging_does_not_count() {
-        let info = InfoDict::new(
-            "connected_slaves:3\r\n\
-             slave0:ip=::1,port=1,state=wait_bgsave,offset=0,lag=0\r\n\
-             slave1:ip=::1,port=2,state=online,offset=9,lag=11\r\n\
-             slave2:ip=::1,port=3,state=online,offset=9,lag=10\r\n",
-        );
-        assert_eq!(working_replicas(&info), ["::1:3"]);
     }
 }

@@ -14,6 +14,8 @@ use crate::protocol;
 
 const MAX_MEDIAN_LATENCY: Duration = Duration::from_millis(10);
 const MAX_CLOCK_SKEW_SECS: f64 = 1.0;
+const NO_EVICTION: &str = "if this server holds no cache, set maxmemory-policy noeviction; \
+    otherwise, use another server for locks, because a full cache would reject writes";
 
 impl NodeChecks<'_> {
     pub(super) fn check_latency(&mut self) -> Result<()> {
@@ -100,6 +102,7 @@ impl NodeChecks<'_> {
     /// Makes the checks of `INFO` that apply to primaries and replicas alike.
     pub(super) fn check_settings(&mut self, info: &InfoDict) {
         self.check_version(info);
+        self.check_eviction(info);
         self.check_memory(info);
         self.check_persistence(info);
         self.check_first_rewrite(info);
@@ -116,19 +119,42 @@ impl NodeChecks<'_> {
         }
     }
 
-    fn check_eviction(&mut self, info: &InfoDict, has_limit: bool) {
-        let policy = info.get::<String>("maxmemory_policy");
-        let Some(policy) = policy.filter(|policy| policy != "noeviction") else {
-            return;
+    fn check_eviction(&mut self, info: &InfoDict) {
+        let Some(policy) = info.get::<String>("maxmemory_policy") else {
+            return self.check_evicted_keys(info);
         };
+        if policy == "noeviction" {
+            return;
+        }
         let problem = format!("has the maxmemory-policy {policy}, so it may evict locks");
-        let remedy = "if this server holds no cache, set maxmemory-policy noeviction; otherwise, \
-                      use another server for locks, because a full cache would reject writes";
-        if !has_limit {
+        // A hosted server can have a limit although it omits this field.
+        if info.get("maxmemory") == Some(0_u64) {
             let problem = format!("{problem} once it gets a memory limit");
-            self.report(Severity::Advisory, &problem, remedy);
-        } else if self.backend.config.allow_eviction {
-            self.report(Severity::Unsafe, &problem, remedy);
+            self.report(Severity::Advisory, &problem, NO_EVICTION);
+        } else {
+            self.report_eviction(&problem);
+        }
+    }
+
+    /// Checks a server that does not name its policy.
+    fn check_evicted_keys(&mut self, info: &InfoDict) {
+        if info
+            .get::<u64>("evicted_keys")
+            .is_some_and(|count| count > 0)
+        {
+            self.report_eviction("has evicted keys, so it may evict locks");
+        } else {
+            self.report(
+                Severity::Advisory,
+                "does not name its maxmemory-policy, so doctor cannot tell whether it evicts locks",
+                "check in your provider's settings that the eviction policy is noeviction",
+            );
+        }
+    }
+
+    fn report_eviction(&mut self, problem: &str) {
+        if self.backend.config.allow_eviction {
+            self.report(Severity::Unsafe, problem, NO_EVICTION);
         } else {
             let problem = format!("{problem}, and leasehold acquires none there");
             self.suggest(Remedy::Eviction, &problem, EVICTION_HINT);
@@ -137,7 +163,6 @@ impl NodeChecks<'_> {
 
     fn check_memory(&mut self, info: &InfoDict) {
         let number = |field| info.get::<u64>(field).filter(|number| *number > 0);
-        self.check_eviction(info, number("maxmemory").is_some());
         let limit = number("maxmemory").or(number("total_system_memory"));
         if number("used_memory")
             .zip(limit)

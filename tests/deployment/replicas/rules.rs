@@ -479,8 +479,8 @@ fn doctor_notes_a_distant_replica() -> TestResult {
         .proxy
         .always(named("WAIT"), Action::DelayReply(ms(300)));
     let findings = format!("{:?}", servers.client().doctor()?);
-    assert_contains(&findings, "has a distant replica");
-    assert_contains(&findings, "min_replicas(0)");
+    assert_contains(&findings, "has a distant replica, which adds a median of");
+    assert!(!findings.contains("min_replicas(0)"), "{findings}");
     Ok(())
 }
 
