@@ -1,0 +1,199 @@
+//! Runs copies of the service against a real server.
+#![cfg(unix)]
+
+use std::io::{self, BufRead, BufReader, Lines, Write};
+use std::net::TcpStream;
+use std::process::{self, ChildStdout, Command, Stdio};
+
+use leasehold::testing::lose;
+use rustix::process::{Pid, Signal, kill_process};
+use test_support::prelude::*;
+
+/// Dropping it kills the process.
+struct Service {
+    process: process::Child,
+    output: Lines<BufReader<ChildStdout>>,
+    address: String,
+}
+
+impl Service {
+    fn start(url: &str) -> Self {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
+        command
+            .arg("127.0.0.1:0")
+            .env_clear()
+            .env("LEASEHOLD_URL", url);
+        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut service = Self {
+            output: BufReader::new(process.stdout.take().unwrap()).lines(),
+            process,
+            address: String::new(),
+        };
+        let greeting = service.output.next().unwrap().unwrap();
+        service.address = greeting.replace("listening on ", "");
+        service
+    }
+
+    /// Sends `SIGTERM`, and returns what the service has printed.
+    fn stop(mut self) -> Vec<String> {
+        kill_process(Pid::from_child(&self.process), Signal::TERM).unwrap();
+        eventually("the service exits", || {
+            self.process.try_wait().unwrap().is_some()
+        });
+        assert!(self.process.wait().unwrap().success());
+        self.output.by_ref().map(Result::unwrap).collect()
+    }
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Returns the status and the body, or nothing if the service does not answer.
+fn request(address: &str, line: &str) -> String {
+    let exchange = || {
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(3 * TIMEOUT))?;
+        write!(stream, "{line} HTTP/1.0\r\n\r\n")?;
+        io::read_to_string(stream)
+    };
+    let response = exchange().unwrap_or_default();
+    response
+        .split_whitespace()
+        .skip(1)
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+/// Repeats a request while the answer invites that, as a client of the service does.
+fn settle(address: impl Fn() -> String, line: &str) -> String {
+    let mut response = String::new();
+    eventually_within(3 * TIMEOUT, "the request is settled", || {
+        response = request(&address(), line);
+        !response.is_empty() && !response.starts_with("503")
+    });
+    response
+}
+
+fn bank() -> ProxiedServer {
+    let server = ProxiedServer::start();
+    server.query::<()>("SET {bank}:balance:alice 1000");
+    server
+}
+
+#[test]
+fn transfer_whose_reply_is_lost_is_applied_once() {
+    let server = bank();
+    let service = Service::start(&server.proxy.url());
+    let call = |line| settle(|| service.address.clone(), line);
+    let is_writing = AtomicBool::new(false);
+    let is_commit = move |request: &Request| {
+        is_writing.fetch_or(request.name() == "SADD", Ordering::SeqCst) && request.name() == "EXEC"
+    };
+    let fault = server.proxy.once(is_commit, Action::DisconnectBeforeReply);
+
+    assert_eq!(call("POST /transfers/1/alice/bob/600"), "200 done");
+    assert_eq!(fault.hits(), 1);
+    assert_eq!(call("POST /transfers/1/alice/bob/600"), "200 done");
+    assert_eq!(
+        call("POST /transfers/2/alice/bob/600"),
+        "409 insufficient funds"
+    );
+    for line in [
+        "POST /transfers/3/bob/bob/1",
+        "POST /transfers/3/alice/bob/-1",
+    ] {
+        assert!(call(line).starts_with("400"), "{line}");
+    }
+    assert_eq!(call("GET /balances/bob,alice,carol"), "200 [600, 400, 0]");
+}
+
+#[test]
+fn view_keeps_a_crash_report_even_if_it_fails() -> TestResult {
+    let server = bank();
+    let service = Service::start(&server.proxy.url());
+    let view = || settle(|| service.address.clone(), "GET /balances/alice,bob");
+    let alice = server.direct_client().mutex("lock:{bank}:alice");
+    lose(alice.lock()?.lease());
+
+    assert_eq!(view(), "200 [1000, 0]");
+    server.query::<()>("SET {bank}:balance:bob corrupt");
+    assert!(view().starts_with("500"));
+    assert!(!alice.lock()?.predecessor().is_clean());
+    Ok(())
+}
+
+#[test]
+fn service_is_not_ready_on_a_server_that_only_answers_pings() {
+    let server = bank();
+    let service = Service::start(&server.proxy.url());
+    let is_ready = || request(&service.address, "GET /ready") == "200 ready";
+    eventually("the service is ready", is_ready);
+    server.query::<()>("CONFIG SET maxmemory 1");
+    server.direct_client().ping().unwrap();
+    assert!(!is_ready());
+    server.query::<()>("CONFIG SET maxmemory 0");
+    eventually("the service is ready again", is_ready);
+}
+
+#[test]
+fn rolling_upgrade_keeps_the_money_and_hands_over_the_duties() {
+    const TRANSFERS: usize = 60;
+    let server = bank();
+    let url = server.server.url();
+    let client = server.direct_client();
+    let mut services = vec![Service::start(&url), Service::start(&url)];
+    let current = std::sync::Mutex::new(services[0].address.clone());
+    let address = || current.lock().unwrap().clone();
+    let leader = || client.mutex("leader").inspect().unwrap().holders.pop();
+    let mut output = Vec::new();
+    thread::scope(|scope| {
+        for (index, accounts) in ["alice/bob", "alice/carol"].into_iter().enumerate() {
+            scope.spawn(move || {
+                for id in 0..TRANSFERS {
+                    let line = format!("POST /transfers/{index}-{id}/{accounts}/5");
+                    assert_eq!(settle(address, &line), "200 done");
+                }
+            });
+        }
+        for round in 1..=2 {
+            eventually_within(3 * TIMEOUT, "transfers are under way", || {
+                server.query::<usize>("SCARD {bank}:transfers") >= round * 10
+            });
+            output.extend(services.remove(0).stop());
+            services.push(Service::start(&url));
+            *current.lock().unwrap() = services[0].address.clone();
+        }
+    });
+    assert_eq!(
+        settle(address, "GET /balances/alice,bob,carol"),
+        "200 [400, 300, 300]"
+    );
+
+    // `eventually` gives up before the lease of a leader that has not handed over would expire.
+    eventually("a new copy is the leader", || {
+        let label = leader().and_then(|leader| leader.label);
+        services
+            .iter()
+            .any(|service| Some(&service.address) == label.as_ref())
+    });
+    let report = client.job("report");
+    eventually("the report has run", || {
+        !report.history().unwrap().is_empty()
+    });
+    output.extend(services.into_iter().flat_map(Service::stop));
+    assert!(leader().is_none());
+    // There are two occurrences if the test runs at 03:00 UTC.
+    let mut nights: Vec<_> = report
+        .history()
+        .unwrap()
+        .iter()
+        .map(|run| run.occurrence)
+        .collect();
+    nights.dedup();
+    let reports = output.iter().filter(|line| *line == "building the report");
+    assert_eq!(reports.count(), nights.len());
+}
