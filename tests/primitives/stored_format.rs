@@ -224,6 +224,20 @@ fn job_format_is_stable() -> TestResult {
     Ok(())
 }
 
+#[cfg(feature = "cron")]
+#[test]
+fn attempt_names_its_cron_schedule_and_time_zone() -> TestResult {
+    let (server, client) = setup();
+    // Every call of this schedule is on time, which makes its zone the job's home.
+    let job = client.job("a").with_cron_in("*/5 * * * *", "Asia/Tokyo");
+    job.begin(TIMEOUT)?.unwrap().complete()?;
+    let [attempt]: [String; 1] = server.query("HVALS {a}:lh:job:history");
+    let fields = " cron=84210842108421_ffffff_fffffffe_1ffe_7f_both zone=32400/32400 \
+        home=32400/32400 ";
+    assert!(attempt.contains(fields), "{attempt}");
+    Ok(())
+}
+
 #[test]
 fn unknown_fields_of_a_lock_are_ignored() -> TestResult {
     let (server, client) = setup();
