@@ -64,7 +64,7 @@ fn reason_loses_the_secrets_of_a_url() {
     let failure = "https://bot:s3cret@example.com/v1?key=s3cret";
     let result = batch(&host(&server), 1).run(|_, _| Err(failure));
     let error = assert_err(result, Exhausted);
-    assert_eq!(error.failed_jobs()[0].message(), "https://example.com/v1");
+    assert_eq!(error.failed_jobs()[0].message(), "https://…@example.com/…");
     assert!(!format!("{error:?}").contains("s3cret"), "{error:?}");
 }
 
