@@ -24,9 +24,6 @@ const HOLD: Duration = Duration::from_millis(1);
 const SLOW_HOLD: Duration = Duration::from_secs(3);
 /// The rate of the calls, as a share of the lock's peak rate.
 const LOAD: f64 = 0.7;
-/// How long the clients compete before the peak rate is measured, and then during that.
-const WARM_UP: Duration = Duration::from_secs(1);
-const PEAK_WINDOW: Duration = Duration::from_secs(2);
 /// The time from the end of the slow hold to the first call that counts, and from there to the last.
 const RECOVERY: Duration = Duration::from_secs(20);
 const WINDOW: Duration = Duration::from_secs(8);
@@ -202,7 +199,9 @@ impl Case {
 
     fn peak_rate(&self, clients: &[Client]) -> f64 {
         let start = Instant::now();
-        let window = WARM_UP..WARM_UP + PEAK_WINDOW;
+        // A distant client needs longer to open its connections, and has fewer turns to count.
+        let warm_up = Duration::from_secs(1) + 100 * self.round_trip;
+        let window = warm_up..2 * warm_up + Duration::from_secs(1);
         let count = AtomicU32::new(0);
         thread::scope(|scope| {
             for client in clients {
@@ -216,7 +215,7 @@ impl Case {
                 });
             }
         });
-        f64::from(count.into_inner().max(1)) / PEAK_WINDOW.as_secs_f64()
+        f64::from(count.into_inner().max(1)) / (window.end - window.start).as_secs_f64()
     }
 
     /// Returns a builder for clients at the other end of the link, and the servers.
