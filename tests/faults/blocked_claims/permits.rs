@@ -52,12 +52,12 @@ fn release_wakes_every_waiter_that_it_admits(#[case] maxmemory: u8) -> TestResul
 }
 
 #[test]
-fn client_with_more_waiters_than_blocking_connections_does_not_block() -> TestResult {
+fn client_with_more_waiters_than_blocking_connections_still_blocks() -> TestResult {
     let redis = ProxiedServer::start();
     let direct = redis.direct_client();
     let held = hold_all(&direct)?;
     let client = remote_client(&redis);
-    // Waiters with a fixed lease never block, but they count.
+    // Waiters with a fixed lease never block, so they leave the connections to the third.
     let fixed = client
         .semaphore("job", LIMIT)
         .with_options(fixed_lease(LONG_TTL));
@@ -71,7 +71,7 @@ fn client_with_more_waiters_than_blocking_connections_does_not_block() -> TestRe
         eventually("three threads wait", || queued() == 3);
         let entries: Vec<String> = redis.query("HVALS {job}:lh:sem:waiters");
         held.release()?;
-        assert!(!entries.concat().contains("blocks="), "{entries:?}");
+        assert!(entries.concat().contains("blocks="), "{entries:?}");
         Ok(join_thread(third)?)
     })
 }
