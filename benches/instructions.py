@@ -100,6 +100,7 @@ class Mutex:
         self.identity = identity(revision)
         names = ["acquire", "release"] + ["yield"] * self.is_redlock
         sources = {name: assemble(revision, f"{directory}/{name}") for name in names}
+        self.testifies = "testimony" in sources["release"]
         self.scripts = {name: server.call("SCRIPT", "LOAD", sources[name]) for name in names}
 
     def run(self, script, name, *arguments):
@@ -108,14 +109,22 @@ class Mutex:
             keys.append("leasehold:lh:boot")
         return self.server.call("EVALSHA", self.scripts[script], len(keys), *keys, *arguments)
 
-    def acquire(self, name, owner, *attempt, script="acquire"):
-        redlock = [0, *attempt] if self.is_redlock else []
-        return self.run(script, name, owner, 30000, self.identity, CONTACT, *redlock)
+    def acquire(self, name, owner, *attempt, script="acquire", sighting=()):
+        if self.is_redlock:
+            rest = [0, *attempt]
+        else:
+            rest = ["none", *sighting] if sighting else []
+        return self.run(script, name, owner, 30000, self.identity, CONTACT, *rest)
 
     def release(self, name, owner, grant):
         assert grant[0] == "granted", grant
-        redlock = ["none", "none", grant[1]] if self.is_redlock else []
-        assert self.run("release", name, owner, *redlock) == "held"
+        token = grant[1]
+        rest = []
+        if self.is_redlock:
+            rest = ["none", "none", token]
+        elif self.testifies:
+            rest = ["none", "none", f"{token} {token[:-3]} 29000"]
+        assert self.run("release", name, owner, *rest) == "held"
 
     def uncontended(self, names):
         for name in names:
@@ -128,11 +137,13 @@ class Mutex:
         grant = self.acquire("contended", holder, 1)
         for _ in range(CYCLES):
             waiter = uuid.uuid4().hex
-            ticket = self.acquire("contended", waiter, 1)[5:]
+            refusal = self.acquire("contended", waiter, 1)
+            ticket, sighting = refusal[5:6], refusal[6:]
             if self.is_redlock:
                 self.acquire("contended", waiter, 1, *ticket, script="yield")
             self.release("contended", holder, grant)
-            holder, grant = waiter, self.acquire("contended", waiter, 2, *ticket)
+            holder = waiter
+            grant = self.acquire("contended", waiter, 2, *ticket, sighting=sighting)
         self.release("contended", holder, grant)
 
 

@@ -21,6 +21,7 @@ mod renew;
 mod reply;
 mod script;
 mod shorten;
+mod testimony;
 mod transaction;
 
 pub(crate) use acquire::*;
@@ -41,4 +42,5 @@ pub(crate) use renew::*;
 pub(crate) use reply::*;
 pub(crate) use script::Invocation;
 pub(crate) use shorten::Shorten;
+pub(crate) use testimony::Testimony;
 pub(crate) use transaction::*;

@@ -13,6 +13,7 @@ use super::lua::{self, Script};
 use super::record::{Crash, Holder, Owner};
 use super::reply::Ownership;
 use super::script::Invocation;
+use super::testimony::Testimony;
 use crate::fencing::FencingToken;
 
 /// A command that frees a lock.
@@ -43,6 +44,8 @@ pub(crate) struct Release {
     /// The lock stays unavailable until then.
     pub(crate) cooldown_until: Option<Instant>,
     pub(crate) fencing_token: FencingToken,
+    /// Lets the script record the outcome although the server has forgotten the holder.
+    pub(crate) testimony: Option<Box<Testimony>>,
     /// Set once the background worker has taken over.
     pub(crate) is_deferred: bool,
     part: Part,
@@ -114,6 +117,7 @@ impl Release {
             outcome,
             cooldown_until,
             fencing_token: holder.fencing_token,
+            testimony: None,
             is_deferred: false,
             part: Part::All,
         }
@@ -145,7 +149,7 @@ impl Release {
         }
         let call = call.arg(self.outcome.encode_attempt());
         let Outcome::Completed(completion) = &self.outcome else {
-            return call;
+            return call.omit(6);
         };
         call.arg(completion.holder.encode())
             .optional_arg(completion.occurrence.map(|occurrence| occurrence.time))
@@ -153,6 +157,12 @@ impl Release {
             .flag(completion.is_permanent)
             .optional_arg(completion.occurrence.map(|occurrence| occurrence.next))
             .optional_arg(completion.crontab.as_deref())
+    }
+
+    /// Calls a `script` that has all the keys, and can therefore use the testimony.
+    fn invoke_whole(&self, script: &'static Script) -> Invocation {
+        self.invoke(script, &self.keys.all())
+            .optional_arg(self.testimony.as_deref())
     }
 
     /// Returns the steps that precede [`lock_key_only`](Self::lock_key_only), in order.
@@ -194,11 +204,11 @@ impl Command for Release {
         let keys = &self.keys;
         match (self.part, keys.kind) {
             (Part::All, LockKind::Mutex | LockKind::MutexSet | LockKind::SharedValue) => {
-                self.invoke(&lua::MUTEX_RELEASE, &keys.all())
+                self.invoke_whole(&lua::MUTEX_RELEASE)
             }
-            (Part::All, LockKind::Job) => self.invoke(&lua::JOB_RELEASE, &keys.all()),
+            (Part::All, LockKind::Job) => self.invoke_whole(&lua::JOB_RELEASE),
             (Part::All, LockKind::RwLock | LockKind::Semaphore) => {
-                self.invoke(&lua::PERMITS_RELEASE, &keys.all())
+                self.invoke_whole(&lua::PERMITS_RELEASE)
             }
             (Part::Completion, _) => {
                 self.invoke(&lua::JOB_RELEASE_COMPLETION, &[keys.completion()])

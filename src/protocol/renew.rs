@@ -7,9 +7,10 @@ use super::command::{Command, PrimaryCheck, Replication, Route, by_kind};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
-use super::record::Owner;
+use super::record::{Holder, Owner};
 use super::reply::Ownership;
 use super::script::Invocation;
+use super::testimony::Testimony;
 use crate::util::signal::Signal;
 
 /// Makes a lease last at least `ttl` from the arrival of the command. It never shortens a lease,
@@ -19,6 +20,8 @@ pub(crate) struct Renew {
     pub(crate) keys: Arc<Keys>,
     pub(crate) owner: Owner,
     pub(crate) ttl: Duration,
+    /// Lets the script protect this holder if the server has forgotten it.
+    pub(crate) witness: Option<(Holder, Testimony)>,
     /// Set for a routine renewal, such as a watchdog's.
     pub(crate) withdrawn: Option<Arc<Signal>>,
     /// Set while a cluster migrates the slot, when it accepts only one key at a time.
@@ -31,6 +34,7 @@ impl Renew {
             keys,
             owner,
             ttl,
+            witness: None,
             withdrawn: None,
             is_lock_key_only: false,
         }
@@ -56,10 +60,14 @@ impl Command for Renew {
         if !self.is_lock_key_only {
             keys.push(&self.keys.record);
         }
+        let ttl_ms = millis(self.ttl);
+        let witness = self.witness.as_ref();
+        let testimony = witness.map(|(holder, testimony)| testimony.with_entry(holder, ttl_ms));
         by_kind(&self.keys, &lua::MUTEX_RENEW, &lua::PERMITS_RENEW)
             .with_keys(&keys)
             .arg(self.owner)
-            .arg(millis(self.ttl))
+            .arg(ttl_ms)
+            .optional_arg(testimony)
     }
 
     fn is_retry_safe(&self) -> bool {

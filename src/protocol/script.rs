@@ -62,16 +62,18 @@ impl Invocation {
     }
 
     /// Appends an argument that the script reads with `optional`. An absent one is sent as `none`
-    /// if later arguments need it to keep their positions, and is otherwise not sent at all. The
-    /// fast path of `mutex/release.lua` relies on that.
-    pub(super) fn optional_arg(mut self, arg: Option<impl ToRedisArgs>) -> Self {
+    /// if later arguments need it to keep their positions, and is otherwise not sent at all.
+    pub(super) fn optional_arg(self, arg: Option<impl ToRedisArgs>) -> Self {
         match arg {
             Some(arg) => self.arg(arg),
-            None => {
-                self.omitted += 1;
-                self
-            }
+            None => self.omit(1),
         }
+    }
+
+    /// Appends `count` optional arguments that are absent.
+    pub(super) fn omit(mut self, count: usize) -> Self {
+        self.omitted += count;
+        self
     }
 
     /// Appends an optional argument whose presence is all that the script checks.

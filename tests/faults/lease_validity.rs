@@ -140,8 +140,9 @@ fn concurrent_extends_agree_with_the_server() -> TestResult {
 
 /// See <https://github.com/redisson/redisson/issues/3712>.
 #[rstest]
-#[case::deleted(&["DEL job"], "none")]
-#[case::renamed(&["RENAME job other"], "none")]
+// A key that has vanished comes back as a protective cooldown.
+#[case::deleted(&["DEL job"], "string")]
+#[case::renamed(&["RENAME job other"], "string")]
 #[case::overwritten(&["SET job other PX 600000"], "string")]
 #[case::retyped(&["RPUSH list data", "RENAME list job"], "list")]
 fn revocation_is_final(#[case] commands: &[&str], #[case] key_type: &str) -> TestResult {
@@ -152,6 +153,9 @@ fn revocation_is_final(#[case] commands: &[&str], #[case] key_type: &str) -> Tes
     commands.iter().for_each(|command| redis.query(command));
     wait_until_ended(guard.lease());
     assert_eq!(redis.query::<String>("TYPE job"), key_type);
+    if key_type == "string" {
+        assert_ne!(redis.query::<String>("GET job"), owner);
+    }
     redis.query::<()>(&format!("SET job {owner} PX 600000"));
     assert_err(guard.lease().verify(), Lost);
     assert_lost(guard.unlock(), LossReason::Revoked);

@@ -12,6 +12,7 @@
 //! For the same reason, the four scripts of an uncontended mutex begin with a fast path, and define
 //! the functions of their slow path only afterward. The simulator checks that the fast path is
 //! redundant: without it, every sequence of calls has the same replies and leaves the same keys.
+//! What only a holder that has lost its lease needs comes last, in a file named `*_lost.lua`.
 //!
 //! The files of a script are concatenated, so a slow path sees the variables of its fast path.
 //! Comments are not removed. A rollback, a shortening and a deferred release usually send their
@@ -69,7 +70,7 @@ pub(crate) struct Script {
 
 macro_rules! scripts {
     ($($id:ident = $name:literal uses [$($($lib:ident)/+),*]
-        $(then $slow:literal uses [$($($slow_lib:ident)/+),*])?;)*) => {
+        $(then $slow:literal uses [$($($slow_lib:ident)/+),*])*;)*) => {
         $(pub(crate) static $id: Script = Script {
             name: $name,
             source: concat!(
@@ -79,7 +80,7 @@ macro_rules! scripts {
                 $(
                     $(include_str!(concat!("lib", $("/", stringify!($slow_lib),)+ ".lua")),)*
                     include_str!(concat!($slow, ".lua")),
-                )?
+                )*
             ),
             sha1: OnceLock::new(),
         };)*
@@ -90,15 +91,20 @@ macro_rules! scripts {
 }
 
 scripts! {
-    MUTEX_ACQUIRE = "mutex/acquire" uses [] then "mutex/acquire_slow" uses [
-        common, quarantine, steps, queue/operations, queue/enqueue, queue/invite, mutex/values,
-        mutex/record, mutex/handoff, mutex/grant, sighting, mutex/forgotten, mutex/acquire
+    MUTEX_ACQUIRE = "mutex/acquire" uses [] then "mutex/acquire_claim" uses [
+        common, steps, queue/operations, queue/invite, mutex/values, mutex/record, mutex/grant,
+        mutex/admit
+    ] then "mutex/acquire_slow" uses [
+        quarantine, queue/enqueue, queue/imminent, mutex/handoff, sighting, mutex/forgotten,
+        mutex/sight, mutex/acquire
     ];
-    MUTEX_RENEW = "mutex/renew" uses [common];
+    MUTEX_RENEW = "mutex/renew" uses [common] then "mutex/renew_lost" uses [
+        mutex/values, mutex/record, sighting, testimony, mutex/forgotten
+    ];
     MUTEX_SHORTEN = "mutex/shorten" uses [];
     MUTEX_RELEASE = "mutex/release" uses [] then "mutex/release_slow" uses [
         common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
-    ];
+    ] then "mutex/release_lost" uses [testimony, mutex/recall];
     MUTEX_RELEASE_RECORD = "mutex/release_record" uses [common, mutex/ending];
     MUTEX_RELEASE_KEY = "mutex/release_key" uses [common, mutex/values];
     MUTEX_ROLLBACK = "mutex/rollback" uses [
@@ -139,12 +145,15 @@ scripts! {
 
     PERMITS_ACQUIRE = "permits/acquire" uses [
         common, quarantine, steps, queue/operations, queue/enqueue, queue/invite, permits/leases,
-        permits/expiry, permits/handoff, sighting, permits/forgotten
+        permits/expiry, permits/handoff, sighting, permits/forgotten, queue/imminent, permits/sight
     ];
-    PERMITS_RENEW = "permits/renew" uses [common, permits/leases];
+    PERMITS_RENEW = "permits/renew" uses [common, permits/leases] then "permits/renew_lost" uses [
+        steps, permits/expiry, sighting, testimony, permits/forgotten
+    ];
     PERMITS_SHORTEN = "permits/shorten" uses [common, permits/leases];
     PERMITS_RELEASE = "permits/release" uses [
-        common, steps, queue/operations, permits/leases, permits/handoff
+        common, steps, queue/operations, permits/leases, permits/handoff, permits/expiry, testimony,
+        permits/recall
     ];
     PERMITS_ROLLBACK = "permits/rollback" uses [
         common, steps, queue/operations, permits/leases, permits/handoff
@@ -160,13 +169,14 @@ scripts! {
     ];
 
     JOB_ACQUIRE = "job/acquire" uses [
-        common, quarantine, steps, queue/operations, queue/enqueue, queue/invite, mutex/values,
-        mutex/record, mutex/handoff, mutex/grant, sighting, mutex/forgotten, mutex/acquire,
-        mutex/ending, mutex/rollback, job/completion, job/history
+        common, quarantine, steps, queue/operations, queue/enqueue, queue/invite, queue/imminent,
+        mutex/values, mutex/record, mutex/handoff, mutex/grant, mutex/admit, sighting,
+        mutex/forgotten, mutex/sight, mutex/acquire, mutex/ending, mutex/rollback, job/completion,
+        job/history
     ];
     JOB_RELEASE = "job/release" uses [
         common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release,
-        job/completion, job/history
+        testimony, mutex/recall, job/completion, job/history
     ];
     JOB_RELEASE_COMPLETION = "job/release_completion" uses [common, job/completion];
     JOB_RELEASE_HISTORY = "job/release_history" uses [common, job/completion, job/history];

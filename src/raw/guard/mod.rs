@@ -170,7 +170,9 @@ impl RawGuard {
         let state = &self.lease.state;
         let keys = state.request.keys.clone();
         let holder = &state.acquisition.holder;
-        Cleanup::Release(Release::new(keys, holder, outcome, cooldown))
+        let mut release = Release::new(keys, holder, outcome, cooldown);
+        release.testimony = state.testimony().map(Box::new);
+        Cleanup::Release(release)
     }
 
     fn rollback_command(&self, owner: Owner) -> Cleanup {

@@ -30,7 +30,7 @@ pub enum Predecessor {
     /// The previous holder released the lock without reporting a failure, or there was none.
     ///
     /// This is also the result if the server has lost its record of the lock, for example in a
-    /// restart without persistence, and nobody was waiting for it.
+    /// restart without persistence, and this caller came before the holder and its waiters.
     Clean,
     /// The previous holder panicked, so its work may be incomplete.
     #[non_exhaustive]

@@ -31,7 +31,7 @@ use crate::backend::{Backend, Failure};
 use crate::error::{Error, LossReason, Result};
 use crate::fencing::FencingToken;
 use crate::options::LeasePolicy;
-use crate::protocol::{Crash, Owner, Ownership, Renew};
+use crate::protocol::{Crash, Owner, Ownership, Renew, Testimony};
 use crate::raw::deadlock;
 use crate::raw::exit_state::{Exit, Unfinished};
 use crate::raw::local_queue::QueueHead;
@@ -79,6 +79,8 @@ pub(crate) struct LeaseState {
     acquired_at: BootTime,
     /// The server's lease lasts at least until then, unless an exit shortens it.
     pub(in crate::raw) deadline: Arc<AtomicBootTime>,
+    /// When the server last confirmed the lease. For a renewal, this is when it was sent.
+    confirmed_at: AtomicBootTime,
     /// Why renewals are failing, if they are.
     pub(super) renewal_failure: Mutex<Option<Failure>>,
     /// The crash that an ordinary release leaves on record. By default, it leaves none.
@@ -102,6 +104,12 @@ pub(crate) struct LeaseState {
     pub(super) stop_watchdog: OnceLock<Arc<Signal>>,
 }
 
+/// The time for which one renewal secures a lease.
+pub(super) struct Term {
+    sent_at: BootTime,
+    deadline: BootTime,
+}
+
 /// A lease's entries in process-local tables.
 ///
 /// They are dropped on loss, even if the guard lives on. Otherwise, a thread that is stuck with a
@@ -123,6 +131,7 @@ impl LeaseState {
             predecessor: Predecessor::new(acquisition.previous_crash.as_ref(), request.keys.kind),
             acquired_at: context.clock.now(),
             deadline: Arc::new(AtomicBootTime::new(acquisition.deadline)),
+            confirmed_at: AtomicBootTime::new(acquisition.received_at),
             unshortened: Mutex::new(Some(context.exit.unfinished.add())),
             context,
             request,
@@ -226,13 +235,31 @@ impl LeaseState {
         LossReason::Expired
     }
 
-    /// Returns a renewal for `ttl` that is about to be sent, and the deadline that it would set.
+    /// Returns what this holder knows of its lease. On Redlock, a node that lacks the lease is
+    /// normal, and one that has restarted is in quarantine.
+    pub(in crate::raw) fn testimony(&self) -> Option<Testimony> {
+        if self.owner().attempt.is_some() {
+            return None;
+        }
+        let acquisition = &self.acquisition;
+        let confirmed_at = self.confirmed_at.get();
+        // Each local handoff has added one to the token.
+        let token = acquisition.holder.fencing_token.get() - u64::from(acquisition.handoffs);
+        Some(Testimony {
+            token: FencingToken::new(token),
+            confirmed_after: confirmed_at.since(acquisition.received_at),
+            left: self.deadline.get().since(confirmed_at),
+        })
+    }
+
+    /// Returns a renewal for `ttl` that is about to be sent, and what its success would mean.
     /// Neither goes past the maximum hold time or the deadline of an exit.
     ///
     /// The deadline counts from now rather than from the reply. The server starts the TTL at some
     /// point in between, so only the earlier time is certain not to outlast the server's lease.
-    pub(super) fn renewal(&self, mut ttl: Duration) -> (Renew, BootTime) {
-        let mut deadline = deadline_after(self.context.clock.now(), ttl);
+    pub(super) fn renewal(&self, mut ttl: Duration) -> (Renew, Term) {
+        let sent_at = self.context.clock.now();
+        let mut deadline = deadline_after(sent_at, ttl);
         let limits = [self.max_hold_deadline(), self.context.exit.deadline()];
         if let Some(limit) = limits.into_iter().flatten().min() {
             // The excess can be more than `ttl`, if the thread has stalled past `limit` since it
@@ -241,15 +268,19 @@ impl LeaseState {
             ttl = ttl.saturating_sub(excess);
             deadline = deadline.min(limit);
         }
-        let renew = Renew::new(self.request.keys.clone(), self.owner(), ttl);
-        (renew, deadline)
+        let holder = self.acquisition.holder.clone();
+        let renew = Renew {
+            witness: self.testimony().map(|testimony| (holder, testimony)),
+            ..Renew::new(self.request.keys.clone(), self.owner(), ttl)
+        };
+        (renew, Term { sent_at, deadline })
     }
 
-    /// Moves the deadline to `deadline` if the server has confirmed a renewal in time.
+    /// Moves the deadline to that of `term` if the server has confirmed a renewal in time.
     pub(super) fn accept_renewal(
         &self,
         reply: Ownership,
-        deadline: BootTime,
+        term: Term,
         report_loss: Report,
     ) -> Result<()> {
         if reply == Ownership::NotHeld {
@@ -260,7 +291,8 @@ impl LeaseState {
         self.check_with(report_loss)?;
         // Two threads can extend a lease at once, and handle their replies in either order. The
         // server keeps the later expiry, so the client keeps the later deadline.
-        self.deadline.raise(deadline);
+        self.deadline.raise(term.deadline);
+        self.confirmed_at.raise(term.sent_at);
         Ok(())
     }
 

@@ -7,7 +7,7 @@ local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
 local outcome = ARGV[4]
 local completion = { -- empty unless the run succeeded
-  holder = ARGV[5],
+  holder = optional(ARGV[5]),
   occurrence_ms = tonumber(optional(ARGV[6])),
   retention_ms = tonumber(ARGV[7]),
   is_permanent = optional(ARGV[8]) ~= nil,
@@ -19,16 +19,22 @@ local has_succeeded = completion.holder ~= nil
 -- If the reply to the first request was lost, its retry finds the lock released. It must still
 -- reply with 'held', or the caller would report a recorded outcome as lost.
 local is_retry = has_ended(redis.call('HGET', history, owner))
+local value = redis.call('GET', lock)
+if value ~= owner then
+  value = recall_holder(record, value, owner, crash, decode_testimony(ARGV[11]))
+end
 -- A completion counts after the lease has expired if nobody has acquired the lock since. This must
 -- be read before `release`, which removes the holder from the record.
 local may_be_late = has_succeeded and is_last_holder(record, owner)
-local value = redis.call('GET', lock)
 local ownership = release(lock, record, waiters, queue_key, wake, value, owner, crash, cooldown_ms)
 local now_us = clock_us()
 local old = has_succeeded and read_completion(completion_key, math.floor(now_us / 1000))
 -- This identifies a retry even after later attempts have pushed it out of the history.
 local is_stored = old and old.holder == completion.holder
-if ownership == 'not_held' and not (is_retry or is_stored or may_be_late) then
+-- A recalled holder is the last one only as far as the record knows, and a completion outlives that.
+local is_superseded = old and old.token > (tonumber(field(completion.holder, 'token')) or 0)
+local is_late = may_be_late and not is_superseded
+if ownership == 'not_held' and not (is_retry or is_stored or is_late) then
   return 'not_held'
 end
 

@@ -30,14 +30,20 @@ local function format_integer(number)
 end
 
 -- Returns the server's Unix time in microseconds, which is read once per script.
-local script_time_us
+local script_time, script_time_us
 local function clock_us()
   if not script_time_us then
-    local time = redis.call('TIME')
+    script_time = redis.call('TIME')
     -- `tonumber` would parse each string twice.
-    script_time_us = time[1] * 1000000 + time[2]
+    script_time_us = script_time[1] * 1000000 + script_time[2]
   end
   return script_time_us
+end
+
+-- Returns the same time as a string. Joining its digits is much cheaper than formatting the number.
+local function clock_digits()
+  clock_us()
+  return script_time[1] .. string.sub('00000' .. script_time[2], -6)
 end
 
 -- Returns when a record expires (Unix ms), given when its last lease ends and its fencing token.

@@ -15,7 +15,7 @@
 -- Returns a sighting of `holder`, whose lease has `left_ms`. The record has `token` now, and exists
 -- for at least another `retention_ms`. `share` is '-', except in lib/permits/forgotten.lua.
 local function encode_sighting(token, left_ms, retention_ms, share, holder)
-  return token .. ' ' .. format_integer(math.floor(clock_us() / 1000)) .. ' '
+  return token .. ' ' .. string.sub(clock_digits(), 1, -4) .. ' '
     .. format_integer(left_ms) .. ' ' .. retention_ms .. ' ' .. share .. ' ' .. holder
 end
 
@@ -24,8 +24,11 @@ end
 local function decode_sighting(text)
   -- A script's expiries count from its start, which is a moment before it reads the clock.
   local RETENTION_MARGIN_MS = 1000
+  if not text then
+    return nil
+  end
   local token, seen_ms, left_ms, retention_ms, share, holder =
-    string.match(text or '', '^(%d+) (%d+) (%d+) (%d+) (%S+) (.*)$')
+    string.match(text, '^(%d+) (%d+) (%d+) (%d+) (%S+) (.*)$')
   if not token then
     return nil
   end
@@ -35,13 +38,6 @@ local function decode_sighting(text)
     return nil
   end
   return {text = text, token = token, left_ms = left_ms - age_ms, share = share, holder = holder}
-end
-
--- Returns the head of the queue, if that is not the `caller`, and a cooldown that ends in `left_ms`
--- would admit it before the caller polls again.
-local function imminent_head(queue_key, caller, left_ms)
-  local head = left_ms < POLL_INTERVAL_MS and redis.call('ZRANGE', queue_key, '0', '0')[1]
-  return head ~= caller and head
 end
 
 -- The first case above. `token` is the record's, if it has one.

@@ -1,6 +1,5 @@
--- Continues acquire.lua in every case that its fast path does not handle. Both files are parts of
--- one script, so this one uses the keys and arguments that acquire.lua names, and its `value`.
-local contact = optional(ARGV[4])
+-- Continues acquire.lua in every case that the fast paths do not handle. These files are parts of
+-- one script, so this one uses the keys and arguments that the others name, and `value`.
 local quarantine_ms = optional(ARGV[5])
 local seen = decode_sighting(sighting)
 

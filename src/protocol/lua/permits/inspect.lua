@@ -76,7 +76,7 @@ local function count_holders(expired)
     return count
   end
   local other_fields = redis.call('HMGET', keys.record,
-    'fencing', 'renewed', 'limit', 'whole', 'crashed', 'reserved', 'blocked')
+    'fencing', 'renewed', 'limit', 'whole', 'crashed', 'reserved', 'blocked', 'ended')
   local length = redis.call('HLEN', keys.record)
   return length - count_present(other_fields) - count_present(holders_of(state, expired))
 end

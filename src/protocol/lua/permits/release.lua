@@ -4,6 +4,7 @@ local keys = {leases = KEYS[1], record = KEYS[2], waiters = KEYS[3], queue = KEY
 local owner = ARGV[1]
 local crash = optional(ARGV[2])
 local cooldown_ms = tonumber(optional(ARGV[3])) or 0
+local testimony = decode_testimony(ARGV[4])
 
 local state = load_state(keys)
 local was_held = live_expiry_ms(state, owner) ~= nil
@@ -14,9 +15,14 @@ if crash and not was_held then
 end
 redis.call('HDEL', keys.record, 'holder:' .. owner)
 -- A forgotten holder ends its protective cooldown, but has lost its permits all the same.
-local was_protected = was_held or end_protection(state, owner)
+local ends_protection = not was_held and end_protection(state, owner)
+if ends_protection then
+  note_ending(state, owner)
+end
+local is_recalled = testimony and recall_holder(state, owner, crash, testimony)
+local ending_counts = was_held or ends_protection or is_recalled
 
-if was_protected and takes_whole_limit(owner) then
+if ending_counts and takes_whole_limit(owner) then
   if crash then
     redis.call('HSET', keys.record, 'crashed', crash)
   else
@@ -24,14 +30,14 @@ if was_protected and takes_whole_limit(owner) then
   end
 end
 
-if cooldown_ms > 0 and was_protected then
+if cooldown_ms > 0 and ending_counts then
   if was_held then
     redis.call('ZADD', keys.leases, state.now_ms + cooldown_ms, owner)
   else
     add_lease(state, owner, state.now_ms + cooldown_ms)
   end
   open_queue(keys.waiters, keys.queue).notify_head()
-elseif was_protected or has_expired then
+elseif ending_counts or has_expired then
   remove_lease(state, owner)
   hand_off_permits(state)
 end

@@ -8,13 +8,12 @@ local expiry_ms = live_expiry_ms(state, owner)
 -- A lease without a holder has been released and is in cooldown. A renewal that the release has
 -- overtaken must not prolong that.
 local fields = redis.call('HMGET', keys.record, 'holder:' .. owner, 'renewed')
-if not expiry_ms or not fields[1] then
-  return 'not_held'
+if expiry_ms and fields[1] then
+  -- Redis allows the first `retain` when out of memory, and then the writes that follow.
+  retain(state)
+  redis.call('ZADD', keys.leases, math.max(state.now_ms + ttl_ms, expiry_ms), owner)
+  local renewed = math.max(clock_us(), tonumber(fields[2]) or 0)
+  redis.call('HSET', keys.record, 'renewed', format_integer(renewed))
+  retain(state)
+  return 'held'
 end
--- Redis allows the first `retain` when out of memory, and then the writes that follow.
-retain(state)
-redis.call('ZADD', keys.leases, math.max(state.now_ms + ttl_ms, expiry_ms), owner)
-local renewed = math.max(clock_us(), tonumber(fields[2]) or 0)
-redis.call('HSET', keys.record, 'renewed', format_integer(renewed))
-retain(state)
-return 'held'

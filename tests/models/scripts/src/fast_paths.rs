@@ -9,7 +9,8 @@ use crate::redis::Redis;
 use crate::server::Server;
 
 const KEYS: &[&str] = &["lock", "record", "waiters", "queue", "wake", "marker"];
-const CONDITION: &str = "local is_uncontended = ";
+const UNCONTENDED: &str = "local is_uncontended = ";
+const CLAIM: &str = "local is_claim = ";
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -106,26 +107,29 @@ fn observe(server: &Server, steps: &[Step]) -> Vec<String> {
     steps.iter().map(run).collect()
 }
 
-fn without_fast_paths() -> Server {
-    Server::with_mutation(CONDITION, &format!("{CONDITION}false and "))
+fn without_fast_path(condition: &str) -> Server {
+    Server::with_mutation(condition, &format!("{condition}false and "))
 }
 
 #[test]
 fn replies_and_keys_are_the_same_without_the_fast_paths() {
-    let (with, without) = (Server::new(), without_fast_paths());
+    let with = Server::new();
+    let without = [UNCONTENDED, CLAIM].map(without_fast_path);
     let config = ProptestConfig {
         failure_persistence: None,
         ..ProptestConfig::default()
     };
     proptest!(config, |(steps in steps())| {
-        prop_assert_eq!(observe(&with, &steps), observe(&without, &steps));
+        for without in &without {
+            prop_assert_eq!(observe(&with, &steps), observe(without, &steps));
+        }
     });
 }
 
 /// Negative controls: the search reaches each fast path, and each of its conditions matters.
 #[test]
 fn fast_path_that_handles_too_much_is_detected() {
-    let without = without_fast_paths();
+    let without = Server::new();
     for condition in [
         "not past[2] and ",
         " and not past[3]",
@@ -135,6 +139,7 @@ fn fast_path_that_handles_too_much_is_detected() {
         " and not has_queue",
         " and not ticket_us",
         "is_plain and ",
+        " <= (tonumber(last_token) or 0)",
         " and token >= (tonumber(past[1]) or 0) + TOKEN_GAP",
         " <= time[1] * 1000000 + time[2]",
         " and (past[2] or '') < released",

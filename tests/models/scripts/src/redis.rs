@@ -49,6 +49,8 @@ pub(crate) struct Redis {
     /// Changes with every restart.
     pub(crate) run_id: u32,
     pub(crate) elapsed_ms: i64,
+    /// The value of `elapsed_ms` at the last restart.
+    pub(crate) started_ms: i64,
     pub(crate) is_out_of_memory: bool,
     /// Redis does not enforce `maxmemory` for the rest of a script after its first write.
     pub(crate) script_has_written: bool,
@@ -76,7 +78,7 @@ impl Redis {
         keys
     }
 
-    /// Restarts with the keys of `snapshot`. The clock keeps running.
+    /// Replaces the keys with those of `snapshot`. The clock keeps running.
     pub(crate) fn restore(&mut self, snapshot: &Redis) {
         self.keys = snapshot.keys.clone();
     }
@@ -116,7 +118,11 @@ impl Redis {
                 assert!(old.is_none(), "{key} is unbounded");
                 Reply::Int(1)
             }
-            ("INFO", ["server"]) => text(format!("# Server\r\nrun_id:{:08x}\r\n", self.run_id)),
+            ("INFO", ["server"]) => text(format!(
+                "# Server\r\nrun_id:{:08x}\r\nuptime_in_seconds:{}\r\n",
+                self.run_id,
+                (self.elapsed_ms - self.started_ms).max(0) / 1000
+            )),
             ("DEL", keys) => count(keys, |key| self.keys.remove(key).is_some()),
             ("EXISTS", keys) => count(keys, |key| self.keys.contains_key(key)),
             ("PTTL", &[key]) => match self.keys.get(key) {

@@ -28,19 +28,6 @@ local function acquire(lock, record, waiters, queue_key, wake, value, owner, ttl
     return {'busy', left_ms, place, value, holder, false, sighting}
   end
 
-  -- The lock is free, reserved for the caller, or already granted to it by an earlier call.
-  local entry = identity .. ' term=' .. ttl_ms
-  local token = grant(lock, record, value, owner, ttl_ms, entry, last_token, clock_us())
-  if value then
-    if contact and string.find(contact, ' blocks=', 1, true) then
-      -- The handoff pushed a wakeup, which remains if the caller was not blocked at the time. It
-      -- would end the next waiter's block at once, and run its claim while the lock is held.
-      redis.call('DEL', wake)
-    end
-    alert_head(waiters, queue_key, wake, ttl_ms)
-  end
-  if crash then
-    return {'granted', token, crash}
-  end
-  return {'granted', token}
+  return admit(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact,
+    last_token, crash)
 end

@@ -16,8 +16,13 @@ end
 -- Sets the expiry of a record that has no holder. `crash` is the one that it stores, if any, and
 -- the lock becomes available after `cooldown_ms`.
 local function retain_record(record, crash, cooldown_ms, clean_retention_ms)
-  local end_ms = clock_us() / 1000 + cooldown_ms
   local token = redis.call('HGET', record, 'fencing')
+  if not crash and cooldown_ms == 0 and (tonumber(token) or 0) <= clock_us() then
+    -- The usual case needs no arithmetic, and no formatting.
+    redis.call('PEXPIRE', record, clean_retention_ms)
+    return
+  end
+  local end_ms = clock_us() / 1000 + cooldown_ms
   local retention_ms = crash and CRASH_RETENTION_MS or clean_retention_ms
   redis.call('PEXPIREAT', record, retained_until_ms(end_ms, token, retention_ms))
 end

@@ -43,24 +43,28 @@ local function find_expired(state)
     'LIMIT', '0', format_integer(STEP))
 end
 
--- Revokes a step of expired leases, and sets `has_work_left` if there may be more.
+-- Revokes a step of expired leases, and sets `has_work_left` if there may be more. Returns the
+-- number of holders that were left without the key of their leases.
 --
--- An acquire does this once it has checked its caller's sighting. If any renewal or rollback did,
--- it could remove a forgotten holder from the record, and with it the evidence. Until then, expired
--- leases still count as used, which at worst leaves a handoff to the next poll.
+-- An acquire does this once it has checked its caller's sighting. If every renewal or rollback
+-- did, it could remove a forgotten holder from the record, and with it the evidence. Until then,
+-- expired leases still count as used, which at worst leaves a handoff to the next poll.
 local function revoke_expired(state)
   if redis.call('EXISTS', state.keys.leases) == 1 then
     local expired = find_expired(state)
     revoke_all(state, expired)
     has_work_left = has_work_left or #expired == STEP
-  else
-    -- Holders remain in the record if their leases were evicted or deleted.
-    local fields = redis.call('HGETALL', state.keys.record)
-    for i = 1, #fields, 2 do
-      local owner = string.match(fields[i], '^holder:(%d+/%d+:.*)$')
-      if owner then
-        revoke(state, owner)
-      end
+    return 0
+  end
+  -- Holders remain in the record if their leases were evicted or deleted.
+  local orphans = 0
+  local fields = redis.call('HGETALL', state.keys.record)
+  for i = 1, #fields, 2 do
+    local owner = string.match(fields[i], '^holder:(%d+/%d+:.*)$')
+    if owner then
+      revoke(state, owner)
+      orphans = orphans + 1
     end
   end
+  return orphans
 end

@@ -6,11 +6,6 @@ local function fits(state, owner)
   return used + permit_count(owner) <= permit_limit(owner)
 end
 
-local function add_lease(state, owner, expiry_ms)
-  redis.call('ZADD', state.keys.leases, expiry_ms, owner)
-  redis.call('ZINCRBY', state.keys.leases, permit_count(owner), 'used')
-end
-
 local function ms_until_next_expiry(state)
   local now_ms = state.now_ms
   local lease =

@@ -9,7 +9,8 @@
 --              `crashed`, and an entry `holder:OWNER` for each holder. For forgotten.lua, `renewed`
 --              has the time of the latest renewal (us), `reserved` the owner ID and the expiry of
 --              the latest reservation, and the entry `blocked` names the `lease` of the latest
---              protective cooldown and the `owner` that may end it.
+--              protective cooldown and the `owner` that may end it. For recall.lua, the entry `ended`
+--              has a field for each of the last forgotten holders that have released.
 --              permits/inspect.lua counts the holders, so it must know every other field.
 --
 -- The functions take the `state` that `load_state` returns.
@@ -46,6 +47,11 @@ local function retain(state)
   local until_ms = retained_until_ms(end_ms, token, retention_ms)
   redis.call('PEXPIREAT', leases, until_ms)
   redis.call('PEXPIREAT', record, until_ms)
+end
+
+local function add_lease(state, owner, expiry_ms)
+  redis.call('ZADD', state.keys.leases, expiry_ms, owner)
+  redis.call('ZINCRBY', state.keys.leases, permit_count(owner), 'used')
 end
 
 local function return_permits(state, count)

@@ -5,9 +5,8 @@ local function enqueue(waiters, queue_key, owner, identity, contact)
   if not contact then
     return 'unqueued'
   end
-  -- Formatting a number is costly, so the time is formatted once. Dropping its last three digits
-  -- converts it from microseconds to milliseconds.
-  local now_us_text = format_integer(clock_us())
+  -- Dropping the last three digits converts the time from microseconds to milliseconds.
+  local now_us_text = clock_digits()
   local now_ms_text = string.sub(now_us_text, 1, -4)
   -- With NX, a waiter that is already in the queue keeps its position.
   local is_new = redis.call('ZADD', queue_key, 'NX', now_us_text, owner) == 1

@@ -42,7 +42,10 @@ local function open_queue(waiters, queue_key, wake)
   -- It also returns nil after a step of dead waiters, and sets `has_work_left`. A lock that is freed
   -- then is not handed off, and the polls of the live waiters continue the search.
   function queue.first(after_score)
-    local owner = owners_from(after_score, '1')[1]
+    -- ZRANGE is cheaper, and this is on the path of every handoff.
+    local front = after_score and owners_from(after_score, '1')
+      or redis.call('ZRANGE', queue_key, '0', '0')
+    local owner = front[1]
     if not owner then
       return nil
     end

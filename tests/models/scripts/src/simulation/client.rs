@@ -22,6 +22,8 @@ pub(super) enum State {
     Holding {
         deadline: i64,
         token: i64,
+        granted_at: i64,
+        confirmed_at: i64,
     },
     Crashed {
         until: i64,
@@ -96,7 +98,23 @@ impl Simulation<'_> {
 
     fn renew(&mut self, id: usize, ttl: i64) {
         let owner = self.clients[id].owner.clone();
-        self.clients[id].pending = Some(self.send(id, "renew", &[&owner, &ttl.to_string()]));
+        let testimony = format!("{} owner={owner} term={ttl}", self.testimony(id));
+        let request = self.send(id, "renew", &[&owner, &ttl.to_string(), &testimony]);
+        self.clients[id].pending = Some(request);
+    }
+
+    fn testimony(&self, id: usize) -> String {
+        let State::Holding {
+            deadline,
+            token,
+            granted_at,
+            confirmed_at,
+        } = self.clients[id].state
+        else {
+            panic!("client {id} holds nothing");
+        };
+        let confirmed_ms = token / 1000 + confirmed_at - granted_at;
+        format!("{token} {confirmed_ms} {}", deadline - confirmed_at)
     }
 
     fn assign_owner(&mut self, id: usize) {
@@ -195,7 +213,13 @@ impl Simulation<'_> {
             },
             ("acquire", _) => self.on_failed_attempt(id, Setback::Rejected),
             ("renew", Ok(reply)) if reply.status() == Some("held") => {
-                if let State::Holding { deadline, .. } = &mut self.clients[id].state {
+                if let State::Holding {
+                    deadline,
+                    confirmed_at,
+                    ..
+                } = &mut self.clients[id].state
+                {
+                    *confirmed_at = request.sent_at.max(*confirmed_at);
                     *deadline = expiry.max(*deadline);
                 }
             }
@@ -207,7 +231,12 @@ impl Simulation<'_> {
 
     fn on_grant(&mut self, id: usize, token: i64, crash: Option<&Reply>, deadline: i64) -> Result {
         self.log(format!("client {id} acquires the lock with token {token}"));
-        self.clients[id].state = State::Holding { deadline, token };
+        self.clients[id].state = State::Holding {
+            deadline,
+            token,
+            granted_at: self.now(),
+            confirmed_at: self.now(),
+        };
         if self.kind == Kind::Mutex && token <= self.highest_token {
             return Err(format!("fencing: {token} follows {}", self.highest_token));
         }
@@ -238,11 +267,12 @@ impl Simulation<'_> {
             return;
         };
         let owner = self.clients[id].owner.clone();
+        let testimony = self.testimony(id);
         if is_panicking {
             let crash = format!("cause=panicked token={token} owner={owner}");
-            self.send(id, "release", &[&owner, &crash]);
+            self.send(id, "release", &[&owner, &crash, "none", &testimony]);
         } else {
-            self.send(id, "release", &[&owner]);
+            self.send(id, "release", &[&owner, "none", "none", &testimony]);
         }
         self.crashed = is_panicking.then_some(owner);
         // Stands in for the background retry of a release that gets no reply.

@@ -1,4 +1,7 @@
-//! A waiter keeps a server that has lost data from granting a lock that is still held.
+//! Waiters and holders keep a server that has lost data from granting a lock that is still held.
+
+mod first_to_arrive;
+mod healthy;
 
 use std::thread::JoinHandle;
 
@@ -162,6 +165,22 @@ fn newcomer_gets_its_lock_from_a_new_server_at_once(kind: LockType) -> TestResul
     let contest = Contest::start(kind, HOUR);
     contest.server.restart()?;
     Ok(contest.rival().try_lock()?.unlock()?)
+}
+
+#[apply(kinds)]
+fn cooldown_that_is_deleted_does_not_come_back(kind: LockType) {
+    let contest = Contest::start(kind, HOUR);
+    let waiter = contest.wait();
+    let delete = || {
+        contest
+            .server
+            .query::<()>(&format!("DEL {}", kind.key("job")))
+    };
+    delete();
+    contest.wait_for_cooldown();
+    delete();
+    let next = join_thread(waiter);
+    assert_eq!(next.predecessor().is_clean(), kind.is_shared());
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The rules for a server that has forgotten a lock, each on a mutex, a job and a write lock.
 
+mod witness;
+
 use crate::redis::{Redis, Reply};
 use crate::server::Server;
 
@@ -240,6 +242,19 @@ fn deleted_lease_is_protected() {
         lock.call("DEL", &["lock"]);
         lock.run("rollback", "x", &[]);
         assert_eq!(waiter.poll(), BusyFor(TTL));
+    }
+}
+
+#[test]
+fn deleted_cooldown_does_not_come_back() {
+    for lock in Lock::each() {
+        let mut waiter = lock.contend();
+        let mut second = lock.watch("x");
+        lock.call("DEL", &["lock"]);
+        assert_eq!(waiter.poll(), BusyFor(TTL));
+        lock.call("DEL", &["lock"]);
+        second.poll();
+        assert_eq!(waiter.poll(), Abandoned);
     }
 }
 
