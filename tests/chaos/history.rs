@@ -41,6 +41,10 @@ pub(crate) struct Operation {
     pub(crate) released: bool,
     /// When this record was last saved.
     pub(crate) updated: Time,
+    /// Whether the guard was told that the previous holder had not finished.
+    pub(crate) follows_failure: bool,
+    /// What the server had done about the lock, once a renewal had found the lease gone.
+    pub(crate) aftermath: Option<Aftermath>,
     /// The version of the fenced resource after the guard's last accepted write.
     pub(crate) version: Option<u64>,
     pub(crate) write_rejected: bool,
@@ -68,6 +72,17 @@ pub(crate) enum Mode {
         count: u32,
         limit: u32,
     },
+}
+
+/// The state of a lock whose lease is gone although it has not expired.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Aftermath {
+    /// It has been granted again, which is allowed if the newcomer came before the renewal.
+    Granted,
+    /// It has not been granted since, and is in a protective cooldown.
+    Protected,
+    /// It has not been granted since, and is free.
+    Free,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -21,7 +21,9 @@ use test_support::prelude::*;
 
 use crate::chaos::deployment::{Endpoints, RECOVERY_TIMEOUT, retry};
 use crate::chaos::harness::WORKERS;
-use crate::chaos::history::{Commit, Journal, Mode, Operation, SignalHandling, micros, now};
+use crate::chaos::history::{
+    Aftermath, Commit, Journal, Mode, Operation, SignalHandling, micros, now,
+};
 use crate::chaos::resource::ResourceClient;
 
 pub(crate) const TTL: Duration = secs(1);
@@ -455,6 +457,7 @@ impl<'a> Worker<'a> {
                 mode,
                 token,
                 nested: outer.is_some_and(continues),
+                follows_failure: !lease.predecessor().is_clean(),
                 invoked: self.invoked,
                 acquired: now(),
                 ..Operation::default()
@@ -500,6 +503,25 @@ impl<'a> Worker<'a> {
                 announced = true;
             }
             thread::sleep(ms(40));
+        }
+        // Nothing but a renewal has asked the server since the lease was last valid.
+        let loss = held.lease.check().err().and_then(|it| it.loss_reason());
+        if announced && loss == Some(LossReason::Revoked) {
+            held.record.aftermath = self.inspect_aftermath(&held.record);
+        }
+    }
+
+    /// Returns `None` unless the server answers before a protective cooldown could have ended.
+    fn inspect_aftermath(&self, record: &Operation) -> Option<Aftermath> {
+        let (name, kind) = LOCKS.into_iter().find(|(name, _)| *name == record.lock)?;
+        let info = self.ok(kind.of(&self.process.client, name).inspect())?;
+        let latest_token = info.fencing_token.map_or(0, FencingToken::get);
+        match info.state {
+            _ if now() >= record.deadline => None,
+            _ if latest_token > record.token => Some(Aftermath::Granted),
+            LockState::Cooldown => Some(Aftermath::Protected),
+            LockState::Free => Some(Aftermath::Free),
+            _ => None,
         }
     }
 

@@ -11,7 +11,9 @@ use std::ops::Range;
 
 use test_support::secs;
 
-use crate::chaos::history::{Commit, Damage, History, Loss, Mode, Operation, Time, micros};
+use crate::chaos::history::{
+    Aftermath, Commit, Damage, History, Loss, Mode, Operation, Time, micros,
+};
 use crate::chaos::worker::{MAX_LIMIT, TTL, hash_tag, is_queue, ttl_of};
 
 const MAX_UNCHECKED_PERCENT: usize = 10;
@@ -31,6 +33,8 @@ pub(crate) enum Violation {
     TokenReuse,
     StaleWrite,
     UndetectedLoss,
+    Unprotected,
+    UnreportedLoss,
     RepeatedJob,
     LostUpdate,
     PhantomUpdate,
@@ -50,6 +54,8 @@ pub(crate) struct Report {
     longest_stall: Time,
     slowest_recovery: Time,
     most_overtakes: usize,
+    /// The forgotten leases that were checked in full, because a cooldown protected them.
+    protected: usize,
     details: Vec<String>,
 }
 
@@ -80,6 +86,7 @@ pub(crate) fn check(history: &History) -> Report {
         checker.linearizability();
         checker.fenced_writes();
         checker.loss_detection();
+        checker.protection();
         if is_queue(lock) {
             checker.fairness();
         } else {
@@ -153,10 +160,21 @@ fn losses_after<'a>(op: &Operation, ops: &[&Operation], losses: &'a [&'a Loss]) 
     })..]
 }
 
-/// Returns the start of a loss that happened while the lease was in use.
+/// Returns the start of a loss that happened while the lease was in use, and left it unprotected.
 fn exposure(op: &Operation, ops: &[&Operation], losses: &[&Loss]) -> Option<Time> {
-    let start = losses_after(op, ops, losses).first()?.window.start;
+    let mut losses = losses_after(op, ops, losses);
+    if aftermath(op, losses) == Some(Aftermath::Protected) {
+        losses = &losses[1..];
+    }
+    let start = losses.first()?.window.start;
     (start <= op.held_until().max(op.acquired)).then_some(start)
+}
+
+/// Returns what an exclusive holder has seen, if the first of its `losses` emptied the server.
+fn aftermath(op: &Operation, losses: &[&Loss]) -> Option<Aftermath> {
+    let is_forgotten = losses.first()?.damage == Damage::Everything;
+    op.aftermath
+        .filter(|_| is_forgotten && op.mode == Mode::Exclusive)
 }
 
 /// Returns a loss of data between `earlier` and `time`, and since when the writes that it may have
@@ -277,6 +295,28 @@ impl Checker<'_> {
                 && op.deadline > loss.window.end + micros(ttl_of(&op.lock))
             {
                 self.report.add(Violation::UndetectedLoss, (loss, op));
+            }
+        }
+    }
+
+    /// A renewal that finds its lock forgotten protects it, unless a newcomer has come first. The
+    /// holder has then lost its lease, and the next one hears of that.
+    fn protection(&mut self) {
+        for (index, &op) in self.ops.iter().enumerate() {
+            let losses = losses_after(op, self.ops, self.losses);
+            match aftermath(op, losses) {
+                Some(Aftermath::Free) => self.report.add(Violation::Unprotected, op),
+                Some(Aftermath::Protected) => {
+                    self.report.protected += 1;
+                    let next_loss = losses.get(1).map_or(Time::MAX, |loss| loss.window.start);
+                    if let Some(next) = self.ops[index..].iter().find(|it| it.token > op.token)
+                        && next.acquired < next_loss
+                        && !next.follows_failure
+                    {
+                        self.report.add(Violation::UnreportedLoss, (op, next));
+                    }
+                }
+                Some(Aftermath::Granted) | None => {}
             }
         }
     }
@@ -422,6 +462,7 @@ impl Display for Report {
         for line in &self.details {
             writeln!(f, "  {line}")?;
         }
+        writeln!(f, "  forgotten but protected: {}", self.protected)?;
         write!(f, "  unchecked:")?;
         for (workload, &(unchecked, total)) in &self.coverage {
             let percent = 100.0 * unchecked as f64 / total as f64;

@@ -5,6 +5,7 @@ use test_support::secs;
 
 use super::Violation::{self, *};
 use super::{MAX_STALL, check};
+use crate::chaos::history::Aftermath::{self, *};
 use crate::chaos::history::Commit::{self, *};
 use crate::chaos::history::Damage::{self, *};
 use crate::chaos::history::Mode::{self, *};
@@ -148,6 +149,26 @@ fn loss_excuses_only_its_holders(#[case] loss: Option<Loss>, #[case] expected: &
     let mut ops = [op("a", 10, 30), op("a", 20, 40)];
     (ops[0].invoked, ops[1].invoked) = (1, 1);
     assert_eq!(violations(&history(&ops, loss)), expected);
+}
+
+#[rstest]
+#[case::newcomer_came_first(Granted, Everything, 20, false, EXCUSED)]
+#[case::protected(Protected, Everything, 30, true, &[])]
+#[case::overlap_despite_protection(Protected, Everything, 20, true, &[Overlap])]
+#[case::next_holder_is_not_told(Protected, Everything, 30, false, &[UnreportedLoss])]
+#[case::left_free(Free, Everything, 30, false, &[Unprotected, TooManyUnchecked])]
+#[case::ended_by_a_clock_step(Free, Leases, 20, false, EXCUSED)]
+fn renewal_protects_a_forgotten_lock(
+    #[case] aftermath: Aftermath,
+    #[case] damage: Damage,
+    #[case] next_start: Time,
+    #[case] follows_failure: bool,
+    #[case] expected: &[Violation],
+) {
+    let mut ops = [op("a", 10, 30), op("a", next_start, 40)];
+    ops[0].aftermath = Some(aftermath);
+    ops[1].follows_failure = follows_failure;
+    assert_eq!(violations(&history(&ops, loss("a", 15, damage))), expected);
 }
 
 #[test]
