@@ -12,6 +12,7 @@ use super::cutoff::hurried;
 use super::lock::RawLock;
 use super::recheck::recheck;
 use super::round::Round;
+use crate::backend::pipeline::Pipeline;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Keys, Mode};
 use crate::raw::client::ClientInner;
@@ -63,7 +64,14 @@ impl RawMultiGuard {
                 } else {
                     next_without_waiting(client, &requests, held)
                 };
-                let mut round = Round::begin(client, next, call, &turn);
+                // After a wait, even a single mutex goes through the multiplexer, which the polls
+                // have kept busy. A pooled connection has been idle, and may need a `PING` first.
+                let pipeline = if waits && held > 0 {
+                    Pipeline::eager()
+                } else {
+                    Pipeline::new(next.len())
+                };
+                let mut round = Round::begin(client, next, call, &turn, pipeline);
                 if let Err(error) = all.add(&mut round, locks, &requests, call) {
                     let lock = &locks[all.guards.len().min(locks.len() - 1)];
                     all.roll_back_with(round, &error, call);

@@ -17,7 +17,7 @@ use super::call::Call;
 use super::rollback::{Leftover, Rollbacks};
 use super::waiter::Waiter;
 use crate::backend::Failure;
-use crate::backend::pipeline::{Pipeline, begin_all};
+use crate::backend::pipeline::Pipeline;
 use crate::protocol::MutexSpec;
 use crate::raw::client::ClientInner;
 use crate::raw::local_queue::Turn;
@@ -43,17 +43,21 @@ impl<'a> Round<'a> {
         requests: &'a [AcquireRequest],
         call: &'a Call,
         turn: &'a Turn,
+        mut pipeline: Pipeline,
     ) -> Self {
-        let mut waiters = begin_all(requests, |request, pipeline| {
+        let mut waiters = VecDeque::new();
+        for request in requests {
             let mut waiter = Waiter::new(client, request, MutexSpec, call, turn);
-            waiter.begin(pipeline);
-            waiter
-        });
+            waiter.begin(&mut pipeline);
+            waiters.push_back(waiter);
+        }
+        // This sends the attempts.
+        drop(pipeline);
         waiters.iter_mut().for_each(Waiter::advance);
         Self {
             client,
             call,
-            waiters: waiters.into(),
+            waiters,
             failed: None,
             cutoff: call.cutoff(),
             rollbacks: Vec::new(),
