@@ -16,8 +16,8 @@ use std::time::Instant;
 use super::call::Call;
 use super::rollback::{Leftover, Rollbacks};
 use super::waiter::Waiter;
-use crate::backend::Failure;
 use crate::backend::pipeline::Pipeline;
+use crate::backend::{Failure, Hazard};
 use crate::protocol::MutexSpec;
 use crate::raw::client::ClientInner;
 use crate::raw::local_queue::Turn;
@@ -67,11 +67,18 @@ impl<'a> Round<'a> {
     /// Ends the round, and sends the rollbacks of its attempts without waiting for their replies.
     pub(super) fn abandon(&mut self) {
         let later = self.waiters.drain(..).filter_map(Waiter::withdraw);
-        let leftovers: Vec<_> = self.failed.take().into_iter().chain(later).collect();
+        let leftovers = self.failed.take().into_iter().chain(later);
+        let (answered, unanswered) = leftovers.partition(|left| left.hazard == Hazard::None);
+        // A shard that has answered goes first, and gets the time that its answer has bought. It
+        // must not wait while the client looks for the successor of one that has not.
+        self.begin_rollbacks(answered, self.call.cutoff());
+        self.begin_rollbacks(unanswered, self.cutoff);
+    }
+
+    fn begin_rollbacks(&mut self, leftovers: Vec<Leftover>, cutoff: Option<Instant>) {
         if !leftovers.is_empty() {
             let pipeline = Pipeline::eager();
-            let rollbacks =
-                Rollbacks::begin(self.client, self.call, leftovers, self.cutoff, pipeline);
+            let rollbacks = Rollbacks::begin(self.client, self.call, leftovers, cutoff, pipeline);
             self.rollbacks.push(rollbacks);
         }
     }
