@@ -82,15 +82,18 @@ impl<S> Acquire<S> {
 
     /// Calls `script` with the arguments that all acquires share. A spec may append more.
     pub(super) fn invoke(&self, script: &'static Script) -> Invocation {
-        self.invoke_with_wake_key(script, WakeKey::Shared)
+        self.invoke_with(script, WakeKey::Shared, None)
     }
 
-    pub(super) fn invoke_with_wake_key(
+    /// `data_key` follows the keys of the lock.
+    pub(super) fn invoke_with(
         &self,
         script: &'static Script,
         wake_key: WakeKey,
+        data_key: Option<&str>,
     ) -> Invocation {
         let mut keys = self.keys.all();
+        keys.extend(data_key);
         if self.quarantine.is_some() {
             keys.push(QUARANTINE_KEY);
         }

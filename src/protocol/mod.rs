@@ -23,6 +23,8 @@ mod script;
 mod shorten;
 mod testimony;
 mod transaction;
+#[cfg(feature = "serde")]
+mod value;
 
 pub(crate) use acquire::*;
 pub(crate) use admin::*;
@@ -44,3 +46,5 @@ pub(crate) use script::Invocation;
 pub(crate) use shorten::Shorten;
 pub(crate) use testimony::Testimony;
 pub(crate) use transaction::*;
+#[cfg(feature = "serde")]
+pub(crate) use value::*;

@@ -43,7 +43,7 @@ impl AcquireSpec for PermitsSpec {
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
         acquire
-            .invoke_with_wake_key(&lua::PERMITS_ACQUIRE, WakeKey::Own)
+            .invoke_with(&lua::PERMITS_ACQUIRE, WakeKey::Own, None)
             .optional_arg(acquire.sighting.as_ref())
     }
 

@@ -34,7 +34,7 @@ impl<S> RequestVote<S> {
 
     fn invoke(&self, script: &'static Script) -> Invocation {
         self.acquire
-            .invoke_with_wake_key(script, WakeKey::Own)
+            .invoke_with(script, WakeKey::Own, None)
             .arg(self.attempt)
             .optional_arg(self.ticket)
     }

@@ -1,5 +1,6 @@
 //! Typed replies of the scripts.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::record::{Crash, Holder, Identity, Owner};
 use crate::fencing::FencingToken;
 use crate::timing::RESERVATION;
 
-fn word(value: &Value) -> Option<&[u8]> {
+pub(super) fn word(value: &Value) -> Option<&[u8]> {
     match value {
         Value::BulkString(word) => Some(word),
         Value::SimpleString(word) => Some(word.as_bytes()),
@@ -57,6 +58,25 @@ pub(crate) struct Grant {
     pub(crate) past: PastHolders,
     /// On Redlock, the attempt that won.
     pub(crate) attempt: Option<u32>,
+    /// Only for a shared value, and unless the script has failed to read it.
+    pub(crate) value: Option<StoredValue>,
+}
+
+/// What is stored at the key of a shared value.
+#[derive(Clone)]
+#[cfg_attr(not(feature = "serde"), allow(dead_code))]
+pub(crate) struct StoredValue {
+    /// The key's `PTTL`, which is -1 without an expiry, and -2 if there is no key.
+    pub(crate) pttl: i64,
+    /// `None` if it is longer than the reader has asked for.
+    pub(crate) data: Option<Vec<u8>>,
+}
+
+/// Omits the data, which may be secret.
+impl fmt::Debug for StoredValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StoredValue").finish_non_exhaustive()
+    }
 }
 
 /// What one node remembers about earlier holders.
@@ -118,6 +138,7 @@ pub(crate) enum Occupant {
 }
 
 /// Whether `value` is one of the three forms in which a mutex is stored.
+#[cfg(feature = "serde")]
 pub(super) fn is_mutex_value(value: &[u8]) -> bool {
     parse_owner(value).is_some() || Occupant::new(value, None) != Occupant::Anonymous
 }
@@ -163,6 +184,13 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                     released: from_redis_value(next())?,
                 },
                 attempt: None,
+                value: match next() {
+                    Value::Int(pttl) => Some(StoredValue {
+                        pttl,
+                        data: from_redis_value(next())?,
+                    }),
+                    _ => None,
+                },
             })),
             (b"busy", Value::Int(left)) => Ok(Self::Busy(Busy {
                 expires_in: match left {

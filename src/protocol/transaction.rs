@@ -21,7 +21,6 @@ use redis::{
 use super::command_keys::keys_of;
 use super::keys::Keys;
 use super::record::Owner;
-use super::reply::is_mutex_value;
 use crate::error::{Delivery, Error, ErrorKind, KeyProblem, Result};
 
 /// Commands that would escape the transaction, change the state of a pooled connection, or delete
@@ -34,9 +33,6 @@ const FORBIDDEN: &str = "ASKING AUTH CLIENT DISCARD EXEC FLUSHALL FLUSHDB HELLO 
 const READS: &str = "EXISTS GET GETBIT GETRANGE HEXISTS HGET HGETALL HKEYS HLEN HMGET HVALS \
     LINDEX LLEN LRANGE MGET PTTL SCARD SISMEMBER SMEMBERS SMISMEMBER STRLEN TTL TYPE XLEN XRANGE \
     XREVRANGE ZCARD ZCOUNT ZMSCORE ZRANGE ZRANGEBYSCORE ZRANK ZREVRANGE ZREVRANK ZSCORE";
-
-/// How much of a shared value is read to tell it from a mutex, whose value is always shorter.
-const VALUE_PREFIX_LEN: isize = 64;
 
 /// Returns a transaction that changes a key that it watches, and so must abort.
 pub(crate) fn watch_probe(keys: &Keys) -> Pipeline {
@@ -59,25 +55,15 @@ pub(crate) struct Fence {
 
 pub(crate) struct Transaction<'a> {
     fences: Vec<Fence>,
-    /// The key of a shared value, which a mutex of the same name would use too.
-    value_key: Option<&'a str>,
     pipeline: &'a Pipeline,
 }
 
 impl<'a> Transaction<'a> {
-    pub(crate) fn new(
-        fences: Vec<Fence>,
-        value_key: Option<&'a str>,
-        pipeline: &'a Pipeline,
-    ) -> Result<Self> {
+    pub(crate) fn new(fences: Vec<Fence>, pipeline: &'a Pipeline) -> Result<Self> {
         for command in pipeline.cmd_iter() {
             check_command(command, &fences)?;
         }
-        Ok(Self {
-            fences,
-            value_key,
-            pipeline,
-        })
+        Ok(Self { fences, pipeline })
     }
 
     /// Returns the keys of the first lock, which select the node.
@@ -108,26 +94,8 @@ impl<'a> Transaction<'a> {
                 requests.cmd("ZSCORE").arg(&*keys.lock).arg(owner);
             }
         }
-        if let Some(key) = self.value_key {
-            requests.getrange(key, 0, VALUE_PREFIX_LEN - 1).pttl(key);
-        }
         requests.cmd("MULTI");
         requests
-    }
-
-    /// Fails if the replies to [`prepare`](Self::prepare) show a mutex in place of the value.
-    ///
-    /// This catches a mistake in naming, and is best effort: it misses a mutex that is acquired
-    /// between the two round trips. Watching the key would close that gap, but any other program
-    /// that writes the value could then abort every attempt. A key without a TTL is not a mutex.
-    pub(crate) fn check_value(&self, replies: &[Value]) -> Result<()> {
-        if let Some(key) = self.value_key
-            && let [.., Value::BulkString(prefix), Value::Int(ttl), _multi] = replies
-            && *ttl >= 0
-        {
-            return check_not_a_mutex(key, prefix);
-        }
-        Ok(())
     }
 
     /// Returns the index of a fence that the replies to [`prepare`](Self::prepare) do not confirm.
@@ -174,7 +142,7 @@ impl<'a> Transaction<'a> {
     pub(crate) fn results_of_whole(&self, replies: Value) -> Option<Vec<Value>> {
         let mut replies = replies.into_sequence().ok()?;
         let mut commit = self.split_off_commit(&mut replies);
-        let is_fenced = self.check_value(&replies).is_ok() && self.broken_fence(&replies).is_none();
+        let is_fenced = self.broken_fence(&replies).is_none();
         // Each reply ahead of that to `EXEC` belongs to a command, which must have a result too.
         match commit.pop() {
             Some(Value::Array(results)) if is_fenced && results.len() == commit.len() => {
@@ -238,16 +206,6 @@ impl<'a> Transaction<'a> {
     fn lock_keys(&self) -> Vec<&str> {
         self.fences.iter().map(|fence| &*fence.keys.lock).collect()
     }
-}
-
-/// Fails if what is `stored` at the `key` of a shared value is a mutex.
-pub(crate) fn check_not_a_mutex(key: &str, stored: &[u8]) -> Result<()> {
-    // A number with 32 digits would pass for an owner ID.
-    if is_mutex_value(stored) && !stored.iter().all(u8::is_ascii_digit) {
-        let message = format!("key {key:?} holds a mutex of the same name");
-        return Err(Error::new(ErrorKind::KeyConflict, message));
-    }
-    Ok(())
 }
 
 fn contains_nil(value: &Value) -> bool {
@@ -382,7 +340,7 @@ mod tests {
             owner: Owner::generate(Mode::Write),
         };
         let pipeline = redis::pipe();
-        let transaction = Transaction::new(vec![fence], None, &pipeline).unwrap();
+        let transaction = Transaction::new(vec![fence], &pipeline).unwrap();
         for (expiry, expected) in [(7250, Some(0)), (7251, None)] {
             let time = Value::Array(vec![Value::Int(7), Value::Int(250_000)]);
             let replies = [Value::Okay, time, Value::Int(expiry)];
@@ -395,7 +353,7 @@ mod tests {
         let mut pipeline = redis::pipe();
         pipeline.set("a", "text").incr("a", 1);
         let failure = redis::parse_redis_value(b"-ERR not an integer\r\n").unwrap();
-        let transaction = Transaction::new(Vec::new(), None, &pipeline).unwrap();
+        let transaction = Transaction::new(Vec::new(), &pipeline).unwrap();
         let result = transaction.decode::<()>(vec![Value::Okay, failure]);
         let message = result.unwrap_err().to_string();
         assert!(message.contains("command 2 failed: ERR not"), "{message}");

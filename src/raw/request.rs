@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::options::{LeaseOptions, LeasePolicy};
-use crate::protocol::{Crash, Grant, Holder, Identity, Keys, Mode, Owner, RenewalPlan};
+use crate::protocol::{
+    Crash, Grant, Holder, Identity, Keys, Mode, Owner, RenewalPlan, StoredValue,
+};
 use crate::util::clock::BootTime;
 
 /// Which lock to acquire, and how to hold it.
@@ -83,6 +85,9 @@ pub(crate) struct Acquisition {
     pub(super) deadline: BootTime,
     /// Number of local handoffs since the server granted the lock.
     pub(super) handoffs: u32,
+    /// A shared value, if it has come with the grant.
+    #[cfg_attr(not(feature = "serde"), allow(dead_code))]
+    pub(super) value: Option<StoredValue>,
 }
 
 impl Acquisition {
@@ -114,6 +119,7 @@ impl Acquisition {
             received_at: round_trip.end,
             deadline: deadline_after(round_trip.start, request.options.lease.initial_ttl()),
             handoffs: 0,
+            value: grant.value,
         }
     }
 }

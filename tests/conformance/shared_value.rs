@@ -1,5 +1,7 @@
 //! `SharedValue` on every topology that supports it.
 
+mod store;
+
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::mem::ManuallyDrop;
@@ -29,6 +31,15 @@ fn deployments(#[case] servers: impl Topology) {}
 #[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
 struct Stock {
     available: u32,
+}
+
+fn is_store(request: &Request) -> bool {
+    request.runs("value/store")
+}
+
+/// Returns a string that is too long for a script.
+fn long_text() -> String {
+    "x".repeat(16 << 10)
 }
 
 fn value<T>(servers: &impl Topology) -> SharedValue<T> {
@@ -112,8 +123,9 @@ fn every_write_waits_for_the_lock_and_no_read_does(servers: impl Topology) -> Te
 }
 
 #[apply(deployments)]
-fn read_is_fenced(servers: impl Topology) {
-    let (value, rival) = (value::<u32>(&servers), rival(&servers));
+fn read_of_a_long_value_is_fenced(servers: impl Topology) {
+    let (value, rival) = (value::<String>(&servers), rival(&servers));
+    value.set(&long_text()).unwrap();
     let revoke = move |r: &Request| r.name() == "WATCH" && rival.force_unlock().unwrap();
     servers.proxy().once(revoke, Action::DelayReply(ms(0)));
     let result = value.update(|_| panic!("the closure saw an unfenced read"));
@@ -387,38 +399,42 @@ fn unparsable_data_is_an_error_until_it_is_repaired(servers: impl Topology) -> T
 fn confirmed_write_succeeds_although_the_release_fails(servers: impl Topology) -> TestResult {
     let client = client_with_long_timeouts(servers.builder());
     let value = client.shared_value(NAME);
-    let release = |r: &Request| r.runs("release");
-    servers.proxy().once(release, reply_with("-ERR broken"));
-    assert_eq!(increment(&value)?, 1);
-    assert_eq!((client.metrics().release_errors, value.get()?), (1, 1));
+    servers.proxy().once(is_release, reply_with("-ERR broken"));
+    value.set(&long_text())?;
+    assert_eq!(
+        (client.metrics().release_errors, value.get()?),
+        (1, long_text())
+    );
     Ok(())
 }
 
 #[apply(deployments)]
-fn indeterminate_write_is_reported_and_not_retried(servers: impl Topology) -> TestResult {
-    let value = value::<u32>(&servers);
+fn indeterminate_long_write_is_reported_and_not_retried(servers: impl Topology) -> TestResult {
+    let value = value::<String>(&servers);
+    value.set(&String::new())?;
     for (fault, expected) in [
-        (Action::DisconnectBeforeRequest, 0),
-        (Action::DisconnectBeforeReply, 1),
+        (Action::DisconnectBeforeRequest, String::new()),
+        (Action::DisconnectBeforeReply, long_text()),
     ] {
-        let result = value.update(|count| {
-            *count += 1;
+        let result = value.update(|text| {
+            *text += &long_text();
             servers.proxy().once(named("EXEC"), fault);
         });
         let error = assert_err(result, Indeterminate);
         assert!(!error.is_retryable(), "{error:?}");
-        assert_eq!(value.update(|count| *count)?, expected);
+        assert_eq!(value.update(|text| text.clone())?, expected);
     }
     Ok(())
 }
 
 #[apply(deployments)]
 fn interrupted_read_is_retried(servers: impl Topology) -> TestResult {
-    let value = value::<u32>(&servers);
+    let value = value::<String>(&servers);
+    value.set(&long_text())?;
     let fault = servers
         .proxy()
         .once(named("EXEC"), Action::DisconnectBeforeReply);
-    assert_eq!(increment(&value)?, 1);
+    assert_eq!(value.update(|text| text.clone())?, long_text());
     assert_eq!(fault.hits(), 1);
     Ok(())
 }
@@ -578,28 +594,41 @@ fn standalone_outside_writer_causes_no_retry() -> TestResult {
     let server = servers.server.clone();
     let interfere = move |r: &Request| named("EXEC")(r) && server.query("SET stock 1");
     servers.proxy.once(interfere, Action::DelayReply(ms(0)));
-    value(&servers).set(&7)?;
+    let value = value(&servers);
+    value.set(&long_text())?;
     assert_eq!(servers.proxy.count(named("EXEC")), 1);
-    assert_eq!(stored(&servers).unwrap(), "7");
+    assert_eq!(value.get()?, long_text());
     Ok(())
 }
 
-#[test]
-fn standalone_set_takes_four_round_trips_and_update_five() {
+#[rstest]
+#[case::longest_in_a_script((16 << 10) - 2, [2, 2, 2])]
+#[case::long((16 << 10) - 1, [4, 5, 2])]
+fn standalone_round_trips_of_set_update_and_remove(
+    #[case] len: usize,
+    #[case] expected: [usize; 3],
+) {
     let servers = Standalone::start();
     let client = client_with_long_timeouts(servers.builder().pool_size(1));
-    let value = client.shared_value(NAME);
+    let value = client.shared_value(NAME).with_expiry(HOUR);
+    let count = |call: &dyn Fn() -> Result<()>| {
+        servers.proxy.reset_counts();
+        call().unwrap();
+        servers.proxy.round_trips()
+    };
+    let count_each = || {
+        [
+            count(&|| value.set(&"a".repeat(len))),
+            count(&|| value.update(|text| *text = "b".repeat(len))),
+            count(&|| value.remove().map(drop)),
+        ]
+    };
     // A connection that has been idle for a second costs a `PING`.
     let round_trips = repeat_if_stalled(ms(200), || {
-        increment(&value).unwrap();
-        servers.proxy.reset_counts();
-        value.set(&1).unwrap();
-        let for_set = servers.proxy.round_trips();
-        servers.proxy.reset_counts();
-        increment(&value).unwrap();
-        [for_set, servers.proxy.round_trips()]
+        count_each();
+        count_each()
     });
-    assert_eq!(round_trips, [4, 5]);
+    assert_eq!(round_trips, expected);
 }
 
 #[test]

@@ -191,7 +191,6 @@ fn announced_proxy_that_ignores_watch_is_refused(#[case] servers: impl Topology)
     servers.proxy().ignore_watch();
     let error = assert_err(Kind::Mutex.lock(&client).increment(), Unsupported);
     assert!(!error.is_indeterminate(), "{error:?}");
-    assert_err(client.shared_value(DATA).set(&1), Unsupported);
     assert_eq!(counter(servers.node()), 0);
 }
 
@@ -415,7 +414,10 @@ mod standalone {
             assert!(!error.is_indeterminate(), "{error:?}");
             assert_eq!((guard.transact)(pipe().exists(DATA))?, (0,));
         }
-        assert_err(client.shared_value(DATA).set(&1), Unsupported);
+        // Only a long value needs a transaction.
+        let value = client.shared_value("value");
+        assert_err(value.set(&"x".repeat(1 << 20)), Unsupported);
+        value.set(&"x".to_owned())?;
         assert_eq!((fault.hits(), counter(&server)), (1, 0));
         assert_eq!(client.job("job").run(|_| Result::<_>::Ok(7))?, Some(7));
 

@@ -138,11 +138,13 @@ fn error_from_a_proxy_that_forwarded_the_exec_is_indeterminate(
     assert_lost(guard.check(), LossReason::IndeterminateTransaction);
 
     let value = client.shared_value::<u32>("value");
-    let update = value.update(|n| {
-        *n += 1;
-        servers.proxy().once(named("EXEC"), reply_with(reply));
-    });
-    assert_err(update, Indeterminate);
+    load_scripts(&mut servers.connection(), &["value/"]);
+    let is_store = |request: &Request| request.runs("value/store");
+    servers.proxy().once(is_store, reply_with(reply));
+    let update = value.update(|n| *n += 1);
+    // After a transient error, the script is resent and finds its receipt.
+    let expected = reply.starts_with("-ERR").then_some(Indeterminate);
+    assert_eq!(error_kind(update), expected);
     assert_eq!(value.get()?, 1);
     Ok(())
 }

@@ -2,8 +2,8 @@
 //!
 //! - `lib` holds constants and functions. They take parameters and never read `KEYS` or `ARGV`.
 //!   It has a directory for each kind of lock, and one for the wait queue that they share.
-//! - `mutex`, `redlock`, `permits`, `job` and `batch` hold the scripts. Each names its inputs at the
-//!   top.
+//! - `mutex`, `redlock`, `permits`, `job`, `value` and `batch` hold the scripts. Each names its
+//!   inputs at the top.
 //!
 //! Lua defines a script's functions again on every call, so a script lists only the files of `lib`
 //! that it needs, each after those that it uses itself. `lib/prelude.lua` is always included.
@@ -91,7 +91,7 @@ macro_rules! scripts {
 }
 
 scripts! {
-    MUTEX_ACQUIRE = "mutex/acquire" uses [] then "mutex/acquire_claim" uses [
+    MUTEX_ACQUIRE = "mutex/acquire" uses [value/read] then "mutex/acquire_claim" uses [
         common, steps, queue/operations, queue/invite, mutex/values, mutex/record, mutex/grant,
         mutex/admit
     ] then "mutex/acquire_slow" uses [
@@ -185,6 +185,10 @@ scripts! {
     ];
     JOB_GET_HISTORY = "job/get_history" uses [common, job/completion, job/history];
     JOB_DISCARD = "job/discard" uses [common];
+
+    VALUE_STORE = "value/store" uses [
+        common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
+    ];
 
     BATCH_TAKE = "batch/take" uses [common];
 }

@@ -38,6 +38,7 @@ impl RawGuard {
             previous_crash: None,
             was_contended: false,
             deadline: state.deadline.get(),
+            value: None,
             ..state.acquisition
         };
         let guard = Self::new(

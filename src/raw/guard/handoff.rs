@@ -3,6 +3,7 @@
 //! The server does not learn of a handoff. The next thread continues the same lease, with the same
 //! owner ID and deadline, but gets a fencing token, a guard and a watchdog of its own.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::fencing::FencingToken;
@@ -37,6 +38,7 @@ pub(super) fn try_hand_off(
         was_contended: true,
         deadline: lease.deadline.get(),
         handoffs: previous.handoffs + 1,
+        value: None,
         ..*previous
     })
 }
@@ -53,6 +55,10 @@ fn can_hand_off(lease: &LeaseState, window: Duration) -> bool {
     else {
         return false;
     };
+    // A copy of that script may still be in flight, and only the owner ID fences it.
+    if lease.has_sent_store.load(Ordering::Relaxed) {
+        return false;
+    }
     // A cooldown is enforced by the server, which needs a release to start it.
     if options.hold_at_least.is_some() {
         return false;

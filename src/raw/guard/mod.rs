@@ -12,6 +12,8 @@ mod downgrade;
 mod handoff;
 pub(super) mod reentrant;
 mod release;
+#[cfg(feature = "serde")]
+mod store;
 pub(super) mod transaction;
 mod verdict;
 

@@ -22,34 +22,18 @@ use crate::util::signal::Signal;
 /// 2. Thread B drops the guard, and hands the lock off to thread C.
 /// 3. The server finds the owner ID that A expects, and commits during C's critical section.
 pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
-    conclude(leases[0], commit(leases, None, pipeline))
-}
-
-/// Like [`transaction`], for a write to the `key` of a shared value. Fails if that holds a mutex.
-#[cfg(feature = "serde")]
-pub(crate) fn write_value<T: FromRedisValue>(
-    lease: &Lease,
-    key: &str,
-    pipeline: &Pipeline,
-) -> Result<T> {
-    conclude(lease, commit(&[lease], Some(key), pipeline))
-}
-
-fn conclude<T>(first: &Lease, result: Result<T>) -> Result<T> {
+    let first = leases[0];
+    let result = commit(leases, pipeline);
     first.delay_error(result.map_err(|error| error.or_about(first.subject())))
 }
 
-fn commit<T: FromRedisValue>(
-    leases: &[&Lease],
-    value_key: Option<&str>,
-    pipeline: &Pipeline,
-) -> Result<T> {
+fn commit<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
     let first = &leases[0].state;
     let fences = leases.iter().map(|lease| Fence {
         keys: lease.state.request.keys.clone(),
         owner: lease.state.owner(),
     });
-    let transaction = Transaction::new(fences.collect(), value_key, pipeline)?;
+    let transaction = Transaction::new(fences.collect(), pipeline)?;
     let backend = first.backend()?;
     let max_outage = first.policy().max_outage();
     let give_up_at = Instant::now() + max_outage;
@@ -105,7 +89,7 @@ fn commit<T: FromRedisValue>(
 }
 
 /// Sleeps `until` the next attempt or the end of `lease`. Fails if the client is cancelled.
-fn pause(lease: &LeaseState, until: Instant) -> Result<()> {
+pub(super) fn pause(lease: &LeaseState, until: Instant) -> Result<()> {
     let cancellations = lease.context.cancellations().map(|signal| &**signal);
     let signals: Vec<_> = cancellations.chain([&*lease.ended]).collect();
     Signal::wait_for_any(&signals, until);
@@ -126,7 +110,7 @@ fn pause(lease: &LeaseState, until: Instant) -> Result<()> {
 ///
 /// Losing the leases prevents step 2. It also rules out a local handoff, so the lock key changes
 /// before anyone else holds the lock, which aborts the `EXEC`.
-fn end_leases(leases: &[&Lease], failure: &Failure) -> Error {
+pub(super) fn end_leases(leases: &[&Lease], failure: &Failure) -> Error {
     for lease in leases {
         let state = &lease.state;
         state.has_indeterminate_write.store(true, Ordering::Relaxed);

@@ -103,9 +103,9 @@ impl Pending {
     /// Renews the lease in place of its watchdog.
     fn renew(&mut self) {
         let lease = &self.lease;
-        let stop = lease.stop_watchdog.get_or_init(Arc::default);
+        let stop = lease.new_stop_signal();
         let attempted_at = Instant::now();
-        if renew_and_emit(lease, stop, LeaseState::report_later).is_ok() {
+        if renew_and_emit(lease, &stop, LeaseState::report_later).is_ok() {
             self.failures = 0;
             self.retry_at = None;
         } else {

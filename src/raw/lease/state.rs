@@ -94,6 +94,8 @@ pub(crate) struct LeaseState {
     /// Whether a transaction may or may not have committed. `end_reason` does not always say so,
     /// because the lease can expire while the transaction waits for its reply.
     pub(in crate::raw) has_indeterminate_write: AtomicBool,
+    /// Whether the script that writes a shared value has been sent.
+    pub(in crate::raw) has_sent_store: AtomicBool,
     /// Delays an exit. It is taken by the thread that shortens or releases the lease.
     unshortened: Mutex<Option<Unfinished>>,
     /// Sent after `end_reason` has been set, so a thread that it wakes finds the reason.
@@ -101,7 +103,7 @@ pub(crate) struct LeaseState {
     pub(in crate::raw) registrations: Mutex<Registrations>,
     /// Lets a loss stop the watchdog. It is created just before the watchdog is spawned, so a loss
     /// that does not find it is seen by the watchdog's first `check` instead.
-    pub(super) stop_watchdog: OnceLock<Arc<Signal>>,
+    stop_watchdog: Mutex<Option<Arc<Signal>>>,
 }
 
 /// The time for which one renewal secures a lease.
@@ -142,9 +144,10 @@ impl LeaseState {
             end_reason: OnceLock::new(),
             unreported_loss: Mutex::default(),
             has_indeterminate_write: AtomicBool::new(false),
+            has_sent_store: AtomicBool::new(false),
             ended,
             registrations: Mutex::default(),
-            stop_watchdog: OnceLock::new(),
+            stop_watchdog: Mutex::default(),
         }
     }
 
@@ -154,6 +157,11 @@ impl LeaseState {
 
     pub(crate) fn policy(&self) -> LeasePolicy {
         self.request.options.lease
+    }
+
+    /// Returns a new signal with which a loss stops whatever is about to renew the lease.
+    pub(super) fn new_stop_signal(&self) -> Arc<Signal> {
+        self.stop_watchdog.lock().insert(Arc::default()).clone()
     }
 
     /// Returns the backend, which the guard keeps alive.
@@ -348,7 +356,7 @@ impl LeaseState {
         // The signals come after `record`, so that a thread that they wake finds the loss in the
         // metrics. They come before `report`, because that may call a logger that blocks.
         self.ended.send();
-        if let Some(stop) = self.stop_watchdog.get() {
+        if let Some(stop) = &*self.stop_watchdog.lock() {
             stop.send();
         }
         if let Some(event) = event {

@@ -43,7 +43,7 @@ impl Watchdog {
         if let Ok(backend) = lease.backend() {
             backend.prepare_for_renewals(&lease.request.keys);
         }
-        let stop = Arc::clone(lease.stop_watchdog.get_or_init(Arc::default));
+        let stop = lease.new_stop_signal();
         let (running, finished) = bounded(0);
         let signal = stop.clone();
         let thread = thread::Builder::new()

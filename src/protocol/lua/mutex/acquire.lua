@@ -1,16 +1,18 @@
 -- Acquires an exclusive lock or joins its queue. Waiters poll by repeating this call.
 --
 -- Replies with one of:
---   {'granted', fencing token, last crash or nil}
+--   {'granted', fencing token, last crash or nil}, to which lib/value/read.lua may append
 --   {'busy', ms left or -1 without a TTL, place in the queue, the lock's value, holder or nil, nil,
 --    sighting or nil}
 --   {'again'}
 local lock, record, waiters, queue_key, wake = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
-local quarantine_marker = KEYS[6] -- only with a quarantine
 local owner = ARGV[1]
 local ttl_ms = ARGV[2]
 local identity = ARGV[3]
-local sighting = ARGV[6] -- omitted until the caller has seen a holder
+local sighting = ARGV[6] ~= 'none' and ARGV[6] -- omitted until the caller has seen a holder
+local max_length = ARGV[7] -- only for a shared value, which then comes with the grant
+local value_key = max_length and KEYS[6]
+local quarantine_marker = KEYS[value_key and 7 or 6] -- only with a quarantine
 
 -- Always call GET: a user whose ACL denies it could neither renew nor release the lock.
 local value = redis.call('GET', lock)
@@ -30,6 +32,6 @@ if is_uncontended then
     redis.call('SET', lock, owner, 'PX', ttl_ms)
     redis.call('HSET', record, 'fencing', digits, 'holder', holder)
     redis.call('PEXPIRE', record, string.format('%.0f', ttl_ms + CRASH_RETENTION_MS))
-    return {'granted', token}
+    return with_value({'granted', token}, value_key, max_length)
   end
 end

@@ -8,7 +8,8 @@ if is_claim then
   -- A sighting begins with its token. The slow path handles a record that is behind it.
   local seen_token = tonumber(string.match(sighting or '', '^%d+')) or 0
   if seen_token <= (tonumber(last_token) or 0) then
-    return admit(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact,
-      last_token, crash)
+    local reply = admit(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity,
+      contact, last_token, crash)
+    return with_value(reply, value_key, max_length)
   end
 end

@@ -8,5 +8,6 @@ if refusal then
   return refusal
 end
 value = protect_if_forgotten(lock, record, value, seen)
-return acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact,
-  seen)
+local reply =
+  acquire(lock, record, waiters, queue_key, wake, value, owner, ttl_ms, identity, contact, seen)
+return with_value(reply, value_key, max_length)

@@ -25,7 +25,7 @@ pub(super) const WAYS: [Way; 10] = [
     way("completion", Effect::Completion, completion),
     way("fenced read", Effect::Read, fenced_read),
     way("transaction", Effect::Commit, transaction),
-    way("shared value", Effect::Commit, shared_value),
+    way("shared value", Effect::Completion, shared_value),
 ];
 
 /// What a request does, which is all that a rule may depend on.

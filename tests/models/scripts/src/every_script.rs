@@ -136,6 +136,34 @@ const JOB_CALLS: &[Call] = &[
     ("job/discard", "completion,history", "2,2", "Int(1)"),
 ];
 
+const VALUE: &str = "lock,record,waiters,queue,wake,value";
+const STORE: &str = "lock,value,record,waiters,queue,wake";
+const STORED: &str = r#"List([Text("stored"), Int(1), Int(1)])"#;
+const VALUE_CALLS: &[Call] = &[
+    (
+        "mutex/acquire",
+        VALUE,
+        "a,500,me,none,none,none,64",
+        GRANTED,
+    ),
+    (
+        "mutex/acquire",
+        VALUE,
+        "b,500,me,channel=c,none,none,64",
+        BUSY,
+    ),
+    ("value/store", STORE, "a,7,PX,5000", STORED),
+    (
+        "mutex/acquire",
+        VALUE,
+        "b,500,me,channel=c,none,none,64",
+        GRANTED,
+    ),
+    ("value/store", STORE, "b", STORED),
+    ("value/store", STORE, "a,7,PX,5000", STORED),
+    ("value/store", STORE, "c", r#"Text("not_held")"#),
+];
+
 const COUNTER: &str = "counter,queue";
 const BATCH_CALLS: &[Call] = &[
     // The first host starts the counter, gets a block to read, and then takes one of its items.
@@ -166,11 +194,12 @@ const BATCH_CALLS: &[Call] = &[
     ),
 ];
 
-const SEQUENCES: [&[Call]; 5] = [
+const SEQUENCES: [&[Call]; 6] = [
     MUTEX_CALLS,
     REDLOCK_CALLS,
     PERMIT_CALLS,
     JOB_CALLS,
+    VALUE_CALLS,
     BATCH_CALLS,
 ];
 

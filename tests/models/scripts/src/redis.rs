@@ -113,6 +113,13 @@ impl Redis {
                 self.keys.insert(key.into(), entry);
                 text("OK")
             }
+            ("GETRANGE", &[key, "0", last]) => match self.get(key) {
+                None => text(""),
+                Some(Value::Text(value)) => {
+                    text(&value[..value.len().min(parse::<usize>(last)? + 1)])
+                }
+                Some(_) => return Err(WRONG_TYPE.into()),
+            },
             ("RPUSH", &[key, _]) => {
                 let old = self.keys.insert(key.into(), (Value::SingletonList, None));
                 assert!(old.is_none(), "{key} is unbounded");

@@ -1,0 +1,15 @@
+-- Appends the shared value at `key`, if there is such a key, to the `reply` of a grant. It adds the
+-- value's PTTL, and the value itself unless that is longer than `max_length`.
+local function with_value(reply, key, max_length)
+  if not key or reply[1] ~= 'granted' then
+    return reply
+  end
+  -- An error must not hide the grant. The client then reads the value again, and reports it.
+  local data = redis.pcall('GETRANGE', key, '0', max_length)
+  local left_ms = redis.pcall('PTTL', key)
+  if type(data) ~= 'string' or type(left_ms) ~= 'number' then
+    return reply
+  end
+  local is_complete = #data <= tonumber(max_length)
+  return {'granted', reply[2], reply[3] or false, false, left_ms, is_complete and data}
+end
