@@ -147,6 +147,26 @@ class Mutex:
         self.release("contended", holder, grant)
 
 
+def measure_update(server, revision):
+    """Returns the instructions of one uncontended update of a shared value, in the steady state."""
+    acquire, store = (
+        server.call("SCRIPT", "LOAD", assemble(revision, name))
+        for name in ["mutex/acquire", "value/store"]
+    )
+    ends = [":record", ":waiters", ":queue", ":wake"]
+    lock, others = "{stock}:lh:value", ["{stock}:lh:value" + end for end in ends]
+    arguments = [30000, identity(revision), CONTACT, "none", "none", 16384]
+    # The first pass fills the list of receipts.
+    for _ in range(2):
+        server.count()
+        for count in range(CYCLES):
+            owner = uuid.uuid4().hex
+            server.call("EVALSHA", acquire, 6, lock, *others, "stock", owner, *arguments)
+            reply = server.call("EVALSHA", store, 6, lock, "stock", *others, owner, count, "KEEPTTL")
+            assert reply == ["stored", "1", "1"], reply
+    return server.count() // CYCLES
+
+
 WORKLOADS = {
     "new name": lambda mutex: mutex.uncontended(f"order:{i}" for i in range(CYCLES)),
     "reused name": lambda mutex: mutex.uncontended(["order"] * CYCLES),
@@ -174,6 +194,7 @@ with tempfile.TemporaryDirectory() as scratch:
             for title, workload in WORKLOADS.items():
                 old, new = (measure(server, r, directory, workload) for r in [sys.argv[1], None])
                 print(f"{directory:8} {title:12} {old:9,} {new:9,} {new / old:.3f}", flush=True)
+        print(f"{'value':8} {'update':12} {'':9} {measure_update(server, None):9,}")
     finally:
         server.process.kill()
         server.process.wait()

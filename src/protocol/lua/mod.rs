@@ -9,9 +9,9 @@
 //! that it needs, each after those that it uses itself. `lib/prelude.lua` is always included.
 //! Tables are costly too, which is why the exclusive lock passes its keys one by one.
 //!
-//! For the same reason, the four scripts of an uncontended mutex begin with a fast path, and define
-//! the functions of their slow path only afterward. The simulator checks that the fast path is
-//! redundant: without it, every sequence of calls has the same replies and leaves the same keys.
+//! For the same reason, the scripts of an uncontended mutex or value begin with a fast path, and
+//! define the functions of their slow path only afterward. The simulator checks that the fast path
+//! is redundant: without it, every sequence of calls has the same replies and leaves the same keys.
 //! What only a holder that has lost its lease needs comes last, in a file named `*_lost.lua`.
 //!
 //! The files of a script are concatenated, so a slow path sees the variables of its fast path.
@@ -102,7 +102,7 @@ scripts! {
         mutex/values, mutex/record, sighting, testimony, mutex/forgotten
     ];
     MUTEX_SHORTEN = "mutex/shorten" uses [];
-    MUTEX_RELEASE = "mutex/release" uses [] then "mutex/release_slow" uses [
+    MUTEX_RELEASE = "mutex/release" uses [mutex/uncontended] then "mutex/release_slow" uses [
         common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
     ] then "mutex/release_lost" uses [testimony, mutex/recall];
     MUTEX_RELEASE_RECORD = "mutex/release_record" uses [common, mutex/ending];
@@ -186,7 +186,7 @@ scripts! {
     JOB_GET_HISTORY = "job/get_history" uses [common, job/completion, job/history];
     JOB_DISCARD = "job/discard" uses [common];
 
-    VALUE_STORE = "value/store" uses [
+    VALUE_STORE = "value/store" uses [mutex/uncontended] then "value/store_slow" uses [
         common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
     ];
 

@@ -5,14 +5,6 @@ local is_plain = (ARGV[2] or 'none') == 'none' and (ARGV[3] or 'none') == 'none'
 
 local value = redis.call('GET', lock)
 local is_uncontended = is_plain and value == owner and redis.call('EXISTS', queue_key) == 0
-if is_uncontended then
-  local token = tonumber(redis.call('HGET', record, 'fencing')) or 0
-  local time = redis.call('TIME')
-  -- A token that is ahead of the clock needs a longer retention, which the slow path computes.
-  if token <= time[1] * 1000000 + time[2] then
-    redis.call('DEL', lock)
-    redis.call('HDEL', record, 'holder', 'crashed')
-    redis.call('PEXPIRE', record, CLEAN_RETENTION_MS)
-    return 'held'
-  end
+if is_uncontended and release_uncontended(lock, record, redis.call('HGET', record, 'fencing')) then
+  return 'held'
 end

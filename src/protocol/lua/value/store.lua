@@ -14,18 +14,9 @@ local FIRST_OF_SET = 2 -- from here on, the arguments of SET after the key, or n
 local RECEIPT_ID_LENGTH = 15
 local MAX_RECEIPTS = 32
 
--- Whether `text` is what a mutex stores. `is_mutex_value` in reply.rs must agree.
-local function is_mutex_value(text)
-  local id = string.match(text, '^reserved (.*)') or string.match(text, '^cooldown (.*)') or text
-  if #id == 36 then
-    id = string.gsub(id, '%-', '')
-  end
-  -- A number with 32 digits would pass for an owner ID.
-  return #id == 32 and not string.find(id, '%X') and string.find(text, '%D')
-end
-
 local value = redis.call('GET', lock)
-local receipts = record and redis.call('HGET', record, 'stored') or ''
+local past = record and redis.call('HMGET', record, 'stored', 'fencing') or {}
+local receipts = past[1] or ''
 local receipt_id = string.sub(owner, -RECEIPT_ID_LENGTH)
 if value ~= owner then
   local sign = string.match(receipts, receipt_id .. '([+-])')
@@ -33,18 +24,26 @@ if value ~= owner then
     return 'not_held'
   end
   -- This is a retry. Write anyway, so that WAIT covers the first attempt.
-  redis.call('PEXPIRE', record, format_integer(math.max(redis.call('PTTL', record), 1)))
+  redis.call('PEXPIRE', record, string.format('%.0f', math.max(redis.call('PTTL', record), 1)))
   return {'stored', sign == '+' and 1 or 0, 1}
 end
 
 -- A mutex of the same name would use this key too. Data of another type may be overwritten.
 local old = redis.pcall('GETRANGE', key, '0', '63')
 if type(old) == 'table' then
-  if not has_prefix(old.err, 'WRONGTYPE') then
+  if not string.find(old.err, '^WRONGTYPE') then
     return old
   end
-elseif is_mutex_value(old) and redis.call('PTTL', key) >= 0 then
-  return 'mutex'
+elseif #old >= 32 and #old <= 45 then
+  -- `is_mutex_value` in reply.rs must agree. A number with 32 digits would pass for an owner ID.
+  local id = string.match(old, '^reserved (.*)') or string.match(old, '^cooldown (.*)') or old
+  if #id == 36 then
+    id = string.gsub(id, '%-', '')
+  end
+  local is_mutex_value = #id == 32 and not string.find(id, '%X') and string.find(old, '%D')
+  if is_mutex_value and redis.call('PTTL', key) >= 0 then
+    return 'mutex'
+  end
 end
 
 -- This must be the first write, so that a server that is out of memory rejects it.
@@ -55,11 +54,18 @@ else
   existed = redis.call('DEL', key)
 end
 
+if not record then
+  return {'stored', existed, 0}
+end
+
 -- Redis does not undo a script that fails, so an error from here on must not hide the write.
-local is_released = record and pcall(function()
+local is_ok, is_released = pcall(function()
   receipts = receipt_id .. (existed == 1 and '+' or '-') .. receipts
   local max_length = MAX_RECEIPTS * (RECEIPT_ID_LENGTH + 1)
   redis.call('HSET', record, 'stored', string.sub(receipts, 1, max_length))
-  release(lock, record, waiters, queue_key, wake, value, owner, nil, 0)
+  local is_uncontended = redis.call('EXISTS', queue_key) == 0
+  return is_uncontended and release_uncontended(lock, record, past[2])
 end)
-return {'stored', existed, is_released and 1 or 0}
+if not is_ok or is_released then
+  return {'stored', existed, is_ok and 1 or 0}
+end

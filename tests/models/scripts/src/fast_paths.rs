@@ -9,6 +9,7 @@ use crate::redis::Redis;
 use crate::server::Server;
 
 const KEYS: &[&str] = &["lock", "record", "waiters", "queue", "wake", "marker"];
+const STORE_KEYS: &[&str] = &["lock", "value", "record", "waiters", "queue", "wake"];
 const UNCONTENDED: &str = "local is_uncontended = ";
 const CLAIM: &str = "local is_claim = ";
 
@@ -34,6 +35,7 @@ fn mutex_calls() -> BoxedStrategy<Step> {
         4 => call("mutex/acquire", &["ID,500,me", "ID,5000,me,channel=c blocks=shared"]),
         1 => call("mutex/acquire", &["ID,500,me,none,none,TOKEN NOW 500 60000 - owner=c"]),
         4 => call("mutex/release", &["ID", "ID", "ID", "ID,none,100", "ID,cause=panicked"]),
+        2 => call("value/store", &["ID,7,PX,5000", "ID"]),
         1 => call("mutex/renew", &["ID,5000"]),
         1 => call("mutex/rollback", &["ID"]),
         1 => call("mutex/force_unlock", &["ID"]),
@@ -92,7 +94,11 @@ fn observe(server: &Server, steps: &[Step]) -> Vec<String> {
                 let arguments = arguments.replace("TOKEN", &token);
                 let arguments = arguments.replace("NOW", &server.redis().now().to_string());
                 let arguments = Vec::from_iter(arguments.split(',').map(String::from));
-                let keys = &KEYS[..if script.starts_with("mutex") { 5 } else { 6 }];
+                let keys = match script.split('/').next() {
+                    Some("mutex") => &KEYS[..5],
+                    Some("value") => STORE_KEYS,
+                    _ => KEYS,
+                };
                 // The text of an error includes a line number.
                 let result = server.eval_on(script, keys, &arguments);
                 reply = Some(result.map_err(|error| error.contains("OOM")));
