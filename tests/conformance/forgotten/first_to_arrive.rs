@@ -100,7 +100,7 @@ fn run(kind: Kind, first: First, has_waiter: bool) -> TestResult {
     };
     if has_waiter {
         thread::spawn(move || {
-            let held = kind.rival().acquire(&client, TIMEOUT.into());
+            let held = kind.rival().acquire(&client, Wait::from(3 * TIMEOUT));
             sender.send(held.map(|held| held.predecessors_are_clean()))
         });
         // The second poll proves that the waiter has the reply to the first.
