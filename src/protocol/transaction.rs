@@ -123,36 +123,7 @@ impl<'a> Transaction<'a> {
 
     /// Returns the second round trip.
     pub(crate) fn commit(&self) -> Pipeline {
-        self.append_commit(redis::pipe())
-    }
-
-    /// Returns both round trips as one, which is only safe for a [read](Self::is_read).
-    pub(crate) fn whole(&self) -> Pipeline {
-        self.append_commit(self.prepare())
-    }
-
-    /// Removes the replies to the second half from those to [`whole`](Self::whole).
-    pub(crate) fn split_off_commit(&self, replies: &mut Vec<Value>) -> Vec<Value> {
-        // `EXISTS` and `EXEC` follow the application's commands.
-        replies.split_off(replies.len() - self.pipeline.len() - 2)
-    }
-
-    /// Returns the results of the `EXEC`, if the `replies` to [`whole`](Self::whole) show that every
-    /// fence has held and every command has run. None of them may be an error.
-    pub(crate) fn results_of_whole(&self, replies: Value) -> Option<Vec<Value>> {
-        let mut replies = replies.into_sequence().ok()?;
-        let mut commit = self.split_off_commit(&mut replies);
-        let is_fenced = self.broken_fence(&replies).is_none();
-        // Each reply ahead of that to `EXEC` belongs to a command, which must have a result too.
-        match commit.pop() {
-            Some(Value::Array(results)) if is_fenced && results.len() == commit.len() => {
-                Some(results)
-            }
-            _ => None,
-        }
-    }
-
-    fn append_commit(&self, mut requests: Pipeline) -> Pipeline {
+        let mut requests = redis::pipe();
         for command in self.pipeline.cmd_iter() {
             requests.add_command(Cmd::clone(command));
         }

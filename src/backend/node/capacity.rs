@@ -1,57 +1,26 @@
 //! Lets transactions use more connections on a server that has room for them.
 //!
-//! A fenced write needs a connection to itself, so the pool limits how many run at once. A large pool
+//! A transaction needs a connection to itself, so the pool limits how many run at once. A large pool
 //! would lock other clients out of a small server, though. Unless the application has chosen a size,
-//! an [`Overflow`] therefore takes the transactions that find the pool busy, but only on a server
+//! a second pool therefore takes the transactions that find the first one busy, but only on a server
 //! whose `maxclients` is known to be high. Nothing else uses it.
-
-use std::sync::Arc;
 
 use redis::InfoDict;
 
-use super::multiplexer::Multiplexer;
 use super::optional::query_if_allowed;
 use super::pool::{Pool, Pooled};
 use crate::backend::budget::Budget;
-use crate::backend::config::NodeConfig;
 use crate::backend::connection::{ClientLimit, Endpoint, MAX_AGE};
 use crate::backend::failure::Failure;
 use crate::error::Delivery;
 
-/// The lowest `maxclients` at which the overflow is used.
+/// The lowest `maxclients` at which the second pool is used.
 const MIN_CLIENT_LIMIT: u64 = 5000;
-/// With the default pool and the one for reads, this makes 32 connections.
-const OVERFLOW_SIZE: u32 = 23;
-
-pub(super) struct Overflow {
-    pool: Pool,
-    /// A read takes one round trip, so it can share a connection, and leave the others to writes.
-    ///
-    /// One that fails may leave a `WATCH` or a `MULTI` behind, so this connection carries nothing
-    /// else, and never falls back on another pool.
-    reads: Multiplexer,
-}
-
-impl Overflow {
-    pub(super) fn new(endpoint: &Arc<Endpoint>, config: &NodeConfig) -> Self {
-        Self {
-            pool: Pool::new(endpoint, OVERFLOW_SIZE, config),
-            reads: Multiplexer::new(Pool::new(endpoint, 1, config)),
-        }
-    }
-
-    /// Returns the connection for reads, if a read should not take one of `pool`.
-    pub(super) fn shared_for_read(&self, pool: &Pool) -> Option<&Multiplexer> {
-        let is_busy = pool.is_exhausted() || self.reads.outstanding() > 0;
-        let has_room = || has_room(pool.endpoint()) == Some(true);
-        (is_busy && has_room() && !self.reads.is_on_former_primary()).then_some(&self.reads)
-    }
-}
 
 /// Checks out a connection for a transaction, from `pool` or else from `overflow`.
 pub(super) fn checkout(
     pool: &Pool,
-    overflow: Option<&Overflow>,
+    overflow: Option<&Pool>,
     budget: Budget,
 ) -> Result<Pooled, Failure> {
     let Some(overflow) = overflow else {
@@ -61,7 +30,7 @@ pub(super) fn checkout(
         return Ok(pooled);
     }
     if has_room(pool.endpoint()) == Some(true) {
-        return overflow.pool.checkout(budget);
+        return overflow.checkout(budget);
     }
     let mut pooled = pool.checkout(budget)?;
     // The check for eviction has usually brought the answer, but that can be turned off.

@@ -52,33 +52,20 @@ impl Resend {
     }
 }
 
-/// One call of a script or one pipeline of reads, without the type of its result.
+/// One call of a script, without the type of its command.
 pub(super) struct Request {
     pub(super) budget: Budget,
     /// Whether to check an idle socket with a `PING` first.
     pub(super) needs_ping: bool,
     pub(super) needs_eviction_check: bool,
-    body: Body,
-    resend: Resend,
-    /// The term of the connection on which the request was last sent.
-    pub(super) term: Term,
-}
-
-enum Body {
-    Script(ScriptCall),
-    Reads {
-        commands: redis::Pipeline,
-        /// The replies that have arrived since the commands were last sent.
-        replies: Vec<Result<Value, Failure>>,
-    },
-}
-
-struct ScriptCall {
     invocation: Invocation,
     /// See [`Command::is_blind`].
     is_blind: bool,
     /// Whether to send the script itself rather than its hash.
     includes_source: bool,
+    resend: Resend,
+    /// The term of the connection on which the request was last sent.
+    term: Term,
 }
 
 impl Request {
@@ -89,11 +76,9 @@ impl Request {
             // be repeated.
             needs_ping: !command.is_blind() && command.route() != Route::Renewals,
             needs_eviction_check: eviction::applies_to(command),
-            body: Body::Script(ScriptCall {
-                invocation: command.invocation(),
-                is_blind: command.is_blind(),
-                includes_source: command.is_blind(),
-            }),
+            invocation: command.invocation(),
+            is_blind: command.is_blind(),
+            includes_source: command.is_blind(),
             resend: Resend {
                 is_safe: command.is_retry_safe(),
                 earlier: None,
@@ -102,71 +87,27 @@ impl Request {
         }
     }
 
-    /// `commands` must be safe to repeat.
-    pub(super) fn reads(commands: redis::Pipeline, budget: Budget) -> Self {
-        Self {
-            budget,
-            needs_ping: false,
-            needs_eviction_check: false,
-            body: Body::Reads {
-                commands,
-                replies: Vec::new(),
-            },
-            resend: Resend {
-                is_safe: true,
-                earlier: None,
-            },
-            term: Term::default(),
-        }
-    }
-
     /// Omits the script if the `previous` request on the same connection has just loaded it.
     pub(super) fn follow(&mut self, previous: &Self) {
-        if let (Body::Script(call), Body::Script(previous)) = (&mut self.body, &previous.body)
-            && previous.is_blind
-            && call.invocation.has_script_of(&previous.invocation)
-        {
-            call.includes_source = false;
+        if previous.is_blind && self.invocation.has_script_of(&previous.invocation) {
+            self.includes_source = false;
         }
     }
 
     /// Returns the bytes to write to `connection`, from which the reply is then expected.
     pub(super) fn encode_for(&mut self, connection: &Connection) -> Vec<u8> {
         self.term = connection.term();
-        match &mut self.body {
-            Body::Script(call) if call.includes_source => call.invocation.eval(),
-            Body::Script(call) => call.invocation.evalsha(),
-            Body::Reads { commands, replies } => {
-                replies.clear();
-                commands.get_packed_pipeline()
-            }
+        if self.includes_source {
+            self.invocation.eval()
+        } else {
+            self.invocation.evalsha()
         }
-    }
-
-    /// Takes the next `reply` on the socket, and returns that of the whole request once it is
-    /// complete. For reads, that is an array of their replies, or the first failure.
-    pub(super) fn gather(
-        &mut self,
-        reply: Result<Value, Failure>,
-    ) -> Option<Result<Value, Failure>> {
-        let Body::Reads { commands, replies } = &mut self.body else {
-            return Some(reply);
-        };
-        replies.push(reply);
-        if replies.len() < commands.len() {
-            return None;
-        }
-        let replies: Result<Vec<_>, _> = replies.drain(..).collect();
-        Some(replies.map(Value::Array))
     }
 
     /// Returns whether to send the request again after `failure`, and prepares it for that.
     pub(super) fn prepare_resend(&mut self, endpoint: &Endpoint, failure: &Failure) -> bool {
-        if let Body::Script(call) = &mut self.body
-            && failure.cause == Cause::NoScript
-            && !call.includes_source
-        {
-            call.includes_source = true;
+        if failure.cause == Cause::NoScript && !self.includes_source {
+            self.includes_source = true;
             return true;
         }
         self.resend.try_use(endpoint, failure, self.budget)

@@ -105,30 +105,6 @@ impl Submission {
         }
     }
 
-    /// `report` gets the replies to `commands`, which must be safe to repeat, in an array.
-    pub(super) fn reads(
-        commands: redis::Pipeline,
-        budget: Budget,
-        report: impl FnOnce(Result<Reply<Value>, Failure>) + Send + 'static,
-    ) -> Self {
-        Self {
-            request: Request::reads(commands, budget),
-            fate: Fate::default(),
-            since: Instant::now(),
-            route: Route::Main,
-            owner: None,
-            withdrawn: None,
-            on_reply: Box::new(move |request, _, reply| {
-                report(reply.map(|value| Reply {
-                    value,
-                    term: request.term,
-                    acks: None,
-                }));
-                Finished::Reported
-            }),
-        }
-    }
-
     pub(super) fn finish(self, endpoint: &Endpoint, reply: Result<Value, Failure>) -> Finished {
         (self.on_reply)(&self.request, endpoint, reply)
     }
