@@ -146,11 +146,8 @@ impl<S: AcquireSpec> Command for Acquire<S> {
     }
 
     fn replication(&self) -> Replication<Self::Reply> {
-        Replication::Renewal {
+        Replication::Wait {
             when: |reply| matches!(reply, AcquireReply::Granted(_)),
-            keys: self.keys.clone(),
-            owner: self.owner,
-            ttl: self.ttl,
         }
     }
 

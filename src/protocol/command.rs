@@ -1,7 +1,6 @@
 //! What all commands have in common. Each runs one script and states how to deliver it safely.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use redis::FromRedisValue;
 
@@ -75,7 +74,7 @@ pub(crate) enum Route {
     Cleanups,
     /// The multiplexer for renewals.
     Renewals,
-    /// The multiplexer for requests, so that a crowd of waiters needs only one connection.
+    /// A multiplexer, so that a crowd of waiters needs only one connection.
     Polls,
 }
 
@@ -90,33 +89,19 @@ pub(crate) enum Replication<R> {
     Minimum { when: fn(&R) -> bool },
     /// With a `WAIT` on the command's connection, which also covers every replica that is in sync.
     Wait { when: fn(&R) -> bool },
-    /// In the same way, or by renewing the lease that the command has granted.
-    Renewal {
-        when: fn(&R) -> bool,
-        keys: Arc<Keys>,
-        owner: Owner,
-        ttl: Duration,
-    },
 }
 
 impl<R> Replication<R> {
     pub(crate) fn is_needed_for(&self, reply: &R) -> bool {
         match self {
             Self::None => false,
-            Self::Minimum { when } | Self::Wait { when } | Self::Renewal { when, .. } => {
-                when(reply)
-            }
+            Self::Minimum { when } | Self::Wait { when } => when(reply),
         }
-    }
-
-    /// Whether the command can share a connection that has no `WAIT`.
-    pub(crate) fn can_share(&self) -> bool {
-        matches!(self, Self::None | Self::Renewal { .. })
     }
 
     /// Whether a reply that needs replicas needs all of those that are in sync.
     pub(crate) fn needs_all(&self) -> bool {
-        matches!(self, Self::Wait { .. } | Self::Renewal { .. })
+        matches!(self, Self::Wait { .. })
     }
 }
 

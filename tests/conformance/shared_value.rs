@@ -710,6 +710,8 @@ fn replicated_write_without_an_acknowledgment_is_indeterminate() -> TestResult {
     let lose_acknowledgment = || servers.proxy().once(named("WAIT"), reply_with(":0"));
     let result = value.update(|count| {
         *count += 1;
+        // A commit waits briefly at first, and then for longer.
+        lose_acknowledgment();
         lose_acknowledgment();
     });
     let error = assert_err(result, Replication);

@@ -116,19 +116,6 @@ fn waiting_for_replicas_does_not_extend_later_timeouts() -> TestResult {
     Ok(())
 }
 
-/// All polls of a client share one connection, which a `WAIT` would block.
-#[test]
-fn polls_do_not_wait_for_replicas() -> TestResult {
-    let (servers, client) = start();
-    let guard = servers.node.direct_client().mutex("job").lock()?;
-    let waiter = thread::spawn(move || client.mutex("job").lock().map(drop));
-    let polls = || servers.proxy().count(is_acquire);
-    eventually("the waiter polls", || polls() >= 5);
-    assert_eq!(servers.proxy().count(named("WAIT")), 0);
-    guard.unlock()?;
-    Ok(join_thread(waiter)?)
-}
-
 /// A release hands the lock over without waiting for replicas, so the waiter has to.
 #[test]
 fn unacknowledged_handoff_is_rolled_back() -> TestResult {
@@ -147,23 +134,6 @@ fn unacknowledged_handoff_is_rolled_back() -> TestResult {
             Ok(())
         })
     })
-}
-
-/// After a failover, polls may still reach the old primary while confirmations reach the new one.
-#[test]
-fn grant_is_rolled_back_if_its_confirmation_finds_no_lock() -> TestResult {
-    let (servers, client) = start();
-    let _guard = servers.node.direct_client().mutex("job").lock()?;
-    // A hold limit rules out a blocked claim, so the grant comes from a poll.
-    let lock = LockType::Mutex.of(&client, "job");
-    let waiter = enqueue_waiter(lock.with_options(max_hold(secs(3600))));
-    let not_held = inject_once(&servers.node, "renew", reply_with("+not_held"));
-    servers.proxy().reset_counts();
-    servers.node.query::<()>("DEL job");
-    join_thread(waiter)?;
-    assert_eq!(not_held.hits(), 1);
-    assert!(servers.proxy().count(is_rollback) > 0);
-    Ok(())
 }
 
 #[test]

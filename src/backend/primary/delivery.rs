@@ -8,7 +8,7 @@ use super::failover::Judge;
 use super::route::{Route, Routing};
 use crate::backend::budget::Budget;
 use crate::backend::failure::Failure;
-use crate::backend::node::{Begun, Shortfall, resolve_retry};
+use crate::backend::node::{InFlight, Shortfall, resolve_retry};
 use crate::backend::pipeline::Pipeline;
 use crate::error::Delivery;
 use crate::protocol::Command;
@@ -20,7 +20,7 @@ pub(super) enum Progress<'a, R> {
     /// which can change the meaning of this attempt's result.
     Unsent(Delivery),
     /// A pipeline has taken it to the first node of its route, which may have failed to send it.
-    Routed(Route<'a>, Result<Begun<R>, Failure>),
+    Routed(Route<'a>, Result<InFlight<R>, Failure>),
     /// A pipeline has found no route for it, or has failed to send an earlier command.
     Failed(Failure),
 }
@@ -39,7 +39,7 @@ impl Primaries {
         budget: Budget,
         pipeline: &mut Pipeline,
     ) -> Progress<'_, C::Reply> {
-        if pipeline.is_single || !command.replication().can_share() {
+        if pipeline.is_single {
             return Progress::default();
         }
         if let Some(failure) = &pipeline.failure {
@@ -92,7 +92,7 @@ impl Primaries {
         let node = route.node();
         let judge = Judge::new(self, node);
         let result = begun
-            .and_then(|begun| node.finish(begun, command, &judge, budget))
+            .and_then(|begun| begun.wait(&node.endpoint, budget))
             .and_then(|reply| judge.accept_command(command, reply, hold));
         let should_resend = route.record(result.as_ref().err());
         match result {

@@ -108,18 +108,16 @@ fn wait_shares_the_round_trip_of_its_write() -> TestResult {
 }
 
 #[test]
-fn polls_wait_only_once_they_are_granted() -> TestResult {
+fn poll_that_is_granted_needs_no_further_request() -> TestResult {
     let servers = Deployment::start();
     let mutex = servers.client().mutex("job");
     set_foreign_lock(&mut servers.primary().connection(), "job", secs(3600));
-    let waiter = thread::spawn(move || mutex.lock().map(drop));
+    let waiter = thread::spawn(move || mutex.lock().map(|guard| guard.into_sendable()));
     eventually("the waiter polls", || servers.proxy.count(is_acquire) >= 3);
-    servers.proxy.reset_counts();
-    eventually("the waiter polls", || servers.proxy.count(is_acquire) >= 3);
-    assert_eq!(servers.waits(), 0);
     servers.primary().query::<()>("DEL job");
-    join_thread(waiter)?;
-    assert_eq!(servers.waits(), 1);
+    let _guard = join_thread(waiter)?;
+    assert_eq!(servers.waits(), servers.proxy.count(is_acquire));
+    assert_eq!(servers.proxy.count(is_renewal), 0);
     Ok(())
 }
 
