@@ -104,7 +104,7 @@ impl Budget {
         let Timeouts { connect, io } = self.timeouts;
         let reserve = io.min(connect);
         let available = self.remaining().saturating_sub(reserve);
-        // A shorter attempt would not begin a refusal, so every request would repeat it.
+        // A shorter attempt would not begin a lockout, so every request would repeat it.
         let shortest = (connect / 2).max(MIN_MEANINGFUL_TIMEOUT);
         self.timeouts.connect = available.max(shortest).min(connect);
         self

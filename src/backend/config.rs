@@ -33,7 +33,7 @@ pub(crate) struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Returns how long a restarted node refuses to grant locks.
+    /// Returns how long a restarted node grants no locks.
     pub(crate) fn quarantine(&self) -> Option<Duration> {
         self.max_ttl.map(|max| max + Duration::from_secs(60))
     }

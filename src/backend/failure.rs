@@ -28,6 +28,8 @@ pub(crate) enum Cause {
     PoolBusy,
     /// The reply had the wrong shape.
     Malformed,
+    /// The server may evict keys, so the client sends it no acquire.
+    Evicting,
     /// The server does not allow one of the commands.
     Forbidden,
     /// The slot belongs to the cluster node at this `host:port`.

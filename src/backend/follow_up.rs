@@ -9,7 +9,7 @@
 //! | Confirmed, with no [`Hazard`] | Done | Done |
 //! | Confirmed, with a hazard | Repeat | Repeat |
 //! | Transient failure, such as a timeout | Retry | Retry |
-//! | Connection refused for lack of a password | Done | Retry |
+//! | Connection turned away for lack of a password | Done | Retry |
 //! | Any other error | Done | Repeat |
 //!
 //! The columns are the kinds of [`Origin`]. To *retry* is to send the cleanup until its result

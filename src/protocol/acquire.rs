@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value};
 
-use super::command::{Command, Replication, Route};
+use super::command::{Command, Lane, Replication};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
@@ -131,11 +131,11 @@ impl<S: AcquireSpec> Command for Acquire<S> {
         S::invocation(self)
     }
 
-    fn route(&self) -> Route {
+    fn lane(&self) -> Lane {
         if self.is_poll {
-            Route::Polls
+            Lane::Polls
         } else {
-            Route::Main
+            Lane::Main
         }
     }
 

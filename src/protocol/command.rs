@@ -18,8 +18,8 @@ pub(crate) trait Command: Clone + Send + 'static {
 
     fn invocation(&self) -> Invocation;
 
-    fn route(&self) -> Route {
-        Route::Main
+    fn lane(&self) -> Lane {
+        Lane::Main
     }
 
     /// Returns the owner ID that the command adds to its lock, or that it cleans up.
@@ -67,7 +67,7 @@ pub(crate) trait Command: Clone + Send + 'static {
 
 /// The connections that a command uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum Lane {
     /// A pooled connection, or the multiplexer for requests if the client is busy.
     Main,
     /// The same, for commands that free a lock. They are sent even if their caller gives up.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::acquire::{Acquire, AcquireSpec, NoReply, QUARANTINE_KEY, WakeKey};
 use super::admin::ForceUnlock;
-use super::command::{Command, Replication, Route};
+use super::command::{Command, Lane, Replication};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
@@ -144,8 +144,8 @@ impl Command for RemoveVote {
         Some(Ownership::NotHeld)
     }
 
-    fn route(&self) -> Route {
-        Route::Cleanups
+    fn lane(&self) -> Lane {
+        Lane::Cleanups
     }
 
     fn owner(&self) -> Option<Owner> {

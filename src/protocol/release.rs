@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::command::{Command, PrimaryCheck, Replication, Route};
+use super::command::{Command, Lane, PrimaryCheck, Replication};
 use super::duration::millis;
 use super::entry::escape;
 use super::job::NewCompletion;
@@ -224,8 +224,8 @@ impl Command for Release {
         true
     }
 
-    fn route(&self) -> Route {
-        Route::Cleanups
+    fn lane(&self) -> Lane {
+        Lane::Cleanups
     }
 
     fn is_blind(&self) -> bool {
@@ -303,8 +303,8 @@ impl Command for Rollback {
         Replication::None
     }
 
-    fn route(&self) -> Route {
-        Route::Cleanups
+    fn lane(&self) -> Lane {
+        Lane::Cleanups
     }
 
     fn is_blind(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{Command, PrimaryCheck, Replication, Route, by_kind};
+use super::command::{Command, Lane, PrimaryCheck, Replication, by_kind};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
@@ -74,8 +74,8 @@ impl Command for Renew {
         true
     }
 
-    fn route(&self) -> Route {
-        Route::Renewals
+    fn lane(&self) -> Lane {
+        Lane::Renewals
     }
 
     fn on_key_conflict(&self) -> Option<Ownership> {

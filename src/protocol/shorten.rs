@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{Command, PrimaryCheck, Replication, Route, by_kind};
+use super::command::{Command, Lane, PrimaryCheck, Replication, by_kind};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
@@ -45,8 +45,8 @@ impl Command for Shorten {
     }
 
     /// The acquire has opened a socket for this route, whereas renewals may not have one yet.
-    fn route(&self) -> Route {
-        Route::Cleanups
+    fn lane(&self) -> Lane {
+        Lane::Cleanups
     }
 
     fn is_blind(&self) -> bool {

@@ -2,13 +2,19 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Instant;
 use std::{fmt, iter};
 
+use parking_lot::Mutex;
 use redis::{ConnectionInfo, RedisConnectionInfo};
 
-use crate::backend::failure::Failure;
+use crate::backend::failure::{Failure, Limit};
 use crate::error::{BoxError, Error, ErrorKind, Result};
+use crate::util::task::Task;
 use crate::util::text::trim;
+
+/// Bounds the threads that a hung credentials provider can accumulate.
+const MAX_ABANDONED_CALLS: usize = 32;
 
 /// A password or access token, and optionally a username. `Debug` omits both.
 ///
@@ -47,8 +53,31 @@ pub(crate) struct CredentialsProvider(
     pub(crate) Arc<dyn Fn() -> Result<Credentials, BoxError> + Send + Sync>,
 );
 
+/// Calls to the credentials provider that have outlived their deadline.
+pub(super) type AbandonedCalls = Mutex<Vec<Arc<Task<Result<Credentials>>>>>;
+
 impl CredentialsProvider {
-    pub(super) fn get(&self) -> Result<Credentials> {
+    /// The provider has no timeout, so it runs on a thread that is abandoned at `deadline`.
+    pub(super) fn get_until(
+        &self,
+        deadline: Instant,
+        limit: Limit,
+        abandoned: &AbandonedCalls,
+    ) -> Result<Credentials> {
+        abandoned.lock().retain(|call| !call.is_finished());
+        if abandoned.lock().len() < MAX_ABANDONED_CALLS {
+            let provider = self.clone();
+            let call = Task::new();
+            call.start("leasehold-auth", move |_| provider.get());
+            if let Some(result) = call.wait(deadline) {
+                return result.clone();
+            }
+            abandoned.lock().push(call);
+        }
+        Err(Error::unavailable(format!("timed out obtaining credentials{limit}")).with_hint(None))
+    }
+
+    fn get(&self) -> Result<Credentials> {
         let denied = |message: &str| Error::new(ErrorKind::AccessDenied, message).with_hint(None);
         match catch_unwind(AssertUnwindSafe(&*self.0)) {
             Ok(Ok(credentials)) => Ok(credentials),

@@ -4,15 +4,13 @@
 //! decide, rather than whether anything has been evicted yet, so that a user is stopped at the first
 //! deployment instead of at some later peak.
 //!
-//! The check runs on the connection that is about to send an acquire. A pass is shared by all
-//! connections of that [`Lineage`](crate::backend::connection::Lineage), and lasts as long as a
-//! connection does. A refusal is never remembered, so correcting the server takes effect at once.
+//! The check runs on the connection that is about to send an acquire.
 
-use super::capacity::query_settings;
 use super::pool::{Pool, Pooled};
+use super::settings;
 use crate::backend::budget::Budget;
-use crate::backend::connection::{Connection, MAX_AGE};
-use crate::backend::failure::Failure;
+use crate::backend::connection::{Capability, Connection};
+use crate::backend::failure::{Cause, Failure};
 use crate::error::{EVICTION_HINT, Error, ErrorKind, Remedy};
 use crate::protocol::{Command, PROBE_NAME};
 
@@ -27,52 +25,25 @@ pub(super) fn applies_to(command: &impl Command) -> bool {
 
 /// Whether an acquire on `connection` has to wait for a [`check`].
 pub(super) fn is_check_due(pool: &Pool, connection: &Connection) -> bool {
-    if pool.config.allow_eviction {
-        return false;
-    }
-    let endpoint = pool.endpoint();
-    let mut passes = endpoint.eviction_passes.lock();
-    let now = endpoint.clock.now();
-    passes.retain(|(_, passed_at)| now.since(*passed_at) < MAX_AGE);
-    !passes
-        .iter()
-        .any(|(lineage, _)| *lineage == connection.lineage())
+    !pool.config.allow_eviction && connection.has(Capability::KeepsKeys).is_none()
 }
 
 /// Fails if the server of `pooled`, which must be open, may evict keys. It passes if it does not
-/// tell. Returns the connection for the acquire, which is a new one if the server has hung up.
-pub(super) fn check<'a>(
-    pool: &Pool,
-    pooled: &'a mut Pooled,
-    budget: Budget,
-) -> Result<&'a mut Connection, Failure> {
+/// tell, and `pooled` has a new connection afterward if the server has hung up.
+pub(super) fn check(pool: &Pool, pooled: &mut Pooled, budget: Budget) -> Result<(), Failure> {
     if !is_check_due(pool, pooled.managed.connection()?) {
-        return pooled.managed.connection();
+        return Ok(());
     }
-    let endpoint = pool.endpoint();
-    if let Some(info) = query_settings(pool, pooled, budget)?
-        && info.get::<u64>("maxmemory").is_some_and(|limit| limit > 0)
-        && let Some(policy) = info.get::<String>("maxmemory_policy")
-        && policy != "noeviction"
-    {
-        return Err(refusal(&endpoint.address(), &policy).into());
-    }
-    let connection = pooled.managed.connection()?;
-    let pass = (connection.lineage(), endpoint.clock.now());
-    endpoint.eviction_passes.lock().push(pass);
-    Ok(connection)
-}
-
-/// Whether `failure` came from a [`check`] that the server has failed.
-pub(super) fn is_refusal(failure: &Failure) -> bool {
-    failure.error.remedy() == Some(Remedy::Eviction)
-}
-
-fn refusal(address: &str, policy: &str) -> Error {
+    let Some(policy) = settings::evicting_policy(&settings::query(pool, pooled, budget)?) else {
+        return Ok(());
+    };
+    let address = pool.endpoint().address();
     let message = format!(
         "{address} has a memory limit and the maxmemory-policy {policy}, so it may evict locks"
     );
-    Error::new(ErrorKind::Unsupported, message)
-        .suggesting(Remedy::Eviction, EVICTION_HINT)
-        .on_node(address)
+    let error = Error::new(ErrorKind::Unsupported, message).on_node(&address);
+    Err(Failure {
+        cause: Cause::Evicting,
+        ..error.suggesting(Remedy::Eviction, EVICTION_HINT).into()
+    })
 }

@@ -8,7 +8,7 @@ use crate::backend::budget::Budget;
 use crate::backend::connection::{Connection, Endpoint, Reply, Term};
 use crate::backend::failure::{Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind, KeyProblem};
-use crate::protocol::{Command, Invocation, Route};
+use crate::protocol::{Command, Invocation, Lane};
 
 /// Gives a request at most one more attempt, on another socket to the same node.
 #[derive(Default)]
@@ -74,7 +74,7 @@ impl Request {
             budget,
             // A blind command must be written even if no reply arrives, and a renewal can simply
             // be repeated.
-            needs_ping: !command.is_blind() && command.route() != Route::Renewals,
+            needs_ping: !command.is_blind() && command.lane() != Lane::Renewals,
             needs_eviction_check: eviction::applies_to(command),
             invocation: command.invocation(),
             is_blind: command.is_blind(),

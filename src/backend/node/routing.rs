@@ -12,7 +12,7 @@ use super::transaction::Monitor;
 use crate::backend::budget::Budget;
 use crate::backend::connection::Reply;
 use crate::backend::failure::Failure;
-use crate::protocol::{Command, Keys, Replication, Route};
+use crate::protocol::{Command, Keys, Lane, Replication};
 
 impl Node {
     /// Executes `command`, and waits for replicas if its reply needs that.
@@ -24,13 +24,13 @@ impl Node {
         budget: Budget,
     ) -> Result<Reply<C::Reply>, Failure> {
         let is_replicated = command.replication().needs_all() && self.needs_wait(budget)?;
-        let route = command.route();
+        let lane = command.lane();
         let connection = match addressing {
             // `ASKING` applies only to the next command on its connection.
             Addressing::Asking => Some(self.pool.checkout(budget)?),
             _ if !is_replicated => self.own_connection(command, budget)?,
             // Joining a busy multiplexer shares its `WAIT`.
-            _ if route == Route::Polls || self.replicated.outstanding() > 0 => None,
+            _ if lane == Lane::Polls || self.replicated.outstanding() > 0 => None,
             _ => self.pool.try_checkout(budget)?,
         };
         match connection {
@@ -39,9 +39,7 @@ impl Node {
                 direct::execute(&self.pool, own, replicas, addressing, command, budget)
             }
             None if is_replicated => self.replicated.execute(command, None, budget),
-            None if route == Route::Renewals => {
-                self.renewals.execute(command, Some(monitor), budget)
-            }
+            None if lane == Lane::Renewals => self.renewals.execute(command, Some(monitor), budget),
             None => self.requests.execute(command, None, budget),
         }
     }
@@ -111,12 +109,12 @@ impl Node {
             0 => Replication::None,
             _ => command.replication(),
         };
-        match (command.route(), replication) {
+        match (command.lane(), replication) {
             // After a failover, the lease may not outlast that thread's timeout.
-            (Route::Renewals, _) if self.renewals.is_on_former_primary() => {
+            (Lane::Renewals, _) if self.renewals.is_on_former_primary() => {
                 self.pool.try_checkout(budget)
             }
-            (Route::Renewals | Route::Polls, _) => Ok(None),
+            (Lane::Renewals | Lane::Polls, _) => Ok(None),
             // A `WAIT` would hold up the other requests of the multiplexer.
             (_, Replication::Minimum { .. } | Replication::Wait { .. }) => {
                 self.pool.checkout(budget).map(Some)

@@ -256,7 +256,7 @@ impl Voter {
         Some(self.node.endpoint.health.latency())
     }
 
-    /// Fails if the node has a full backlog, or if it has just refused a connection and would do so
+    /// Fails if the node has a full backlog, or if it has just turned a connection away and would do so
     /// again, as with a wrong password or a connection limit.
     ///
     /// Locks still succeed on the other nodes, so no caller backs off. Without this check, the
@@ -310,7 +310,7 @@ impl Voter {
         match result {
             Ok(_) => *latest = None,
             // The multiplexer reports a timeout for a request that it discards instead of resending
-            // it. If that replaced a refusal, `check_ready` would let the next requests dial again.
+            // it. If that replaced a lockout, `check_ready` would let the next requests dial again.
             Err(failure) if latest.is_some() && !failure.is_informative() => {}
             Err(failure) => *latest = Some((Instant::now(), failure.clone())),
         }

@@ -131,8 +131,8 @@ impl SlotState {
 
 impl WatchdogSlot {
     /// Spawns the watchdog if it is time to, and renews the lease if that fails. While the slot is
-    /// still pending, returns how long it can wait for the next round.
-    fn serve(self: &Arc<Self>, round: &mut Round<'_>) -> Option<Duration> {
+    /// still pending, returns how long it can wait for the next sweep.
+    fn serve(self: &Arc<Self>, sweep: &mut Sweep<'_>) -> Option<Duration> {
         // The slot stays locked until the thread is stored in it, or the renewal has a result.
         // Otherwise:
         //
@@ -159,20 +159,20 @@ impl WatchdogSlot {
             return None;
         }
         // Right after one spawn has failed, the next would fail too. It is still worth trying in
-        // place of a renewal, because a round of those is slow on a distant server, and threads may
+        // place of a renewal, because a sweep of those is slow on a distant server, and threads may
         // have become free since it began.
         let needs_renewal = pending.needs_renewal();
-        if round.error.is_none() || needs_renewal {
+        if sweep.error.is_none() || needs_renewal {
             let slot = self.clone();
             match Watchdog::spawn(lease.clone(), move || drop(slot.0.lock().stop())) {
                 Ok(watchdog) => {
                     *state = SlotState::Running(watchdog);
                     return None;
                 }
-                Err(error) => round.record(error),
+                Err(error) => sweep.record(error),
             }
         }
-        pending.spawn_error = round.error.clone();
+        pending.spawn_error = sweep.error.clone();
         if needs_renewal {
             pending.renew();
         }
@@ -240,15 +240,15 @@ impl Starter {
 }
 
 /// One pass of the starter over its pending slots.
-struct Round<'a> {
-    /// Why a spawn has failed in this round.
+struct Sweep<'a> {
+    /// Why a spawn has failed in this sweep.
     error: Option<Arc<Error>>,
     /// Where acquires look for that error.
     published: &'a Mutex<Weak<Error>>,
 }
 
-impl Round<'_> {
-    /// Keeps the round's first error, and makes acquires fail with it.
+impl Sweep<'_> {
+    /// Keeps the sweep's first error, and makes acquires fail with it.
     fn record(&mut self, error: Error) {
         let first = self.error.get_or_insert_with(|| Arc::new(error));
         *self.published.lock() = Arc::downgrade(first);
@@ -262,7 +262,7 @@ fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Wea
         while !batch.is_empty() {
             thread::sleep(STARTER_INTERVAL);
             batch.extend(slots.try_iter());
-            if let Some(pause) = run_round(&mut batch, spawn_error) {
+            if let Some(pause) = run_sweep(&mut batch, spawn_error) {
                 // A new slot ends the pause, because its lease may be shorter than the others.
                 batch.extend(slots.recv_timeout(pause));
             }
@@ -272,24 +272,24 @@ fn start_watchdogs(slots: &Receiver<Weak<WatchdogSlot>>, spawn_error: &Mutex<Wea
 
 /// Serves each slot in `batch`, and removes those that are no longer pending. If a spawn has
 /// failed, returns how long to pause before trying again.
-fn run_round(
+fn run_sweep(
     batch: &mut Vec<Weak<WatchdogSlot>>,
     spawn_error: &Mutex<Weak<Error>>,
 ) -> Option<Duration> {
-    let mut round = Round {
+    let mut sweep = Sweep {
         error: None,
         published: spawn_error,
     };
     let mut pause = MAX_SPAWN_DELAY;
     for weak in std::mem::take(batch) {
         if let Some(slot) = weak.upgrade()
-            && let Some(delay) = slot.serve(&mut round)
+            && let Some(delay) = slot.serve(&mut sweep)
         {
             pause = pause.min(delay);
             batch.push(weak);
         }
     }
-    round.error.is_some().then_some(pause)
+    sweep.error.is_some().then_some(pause)
 }
 
 #[cfg(test)]

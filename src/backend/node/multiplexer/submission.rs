@@ -13,7 +13,7 @@ use crate::backend::connection::{Acks, Endpoint, Reply};
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::request::Request;
 use crate::error::Delivery;
-use crate::protocol::{Command, Owner, Route};
+use crate::protocol::{Command, Lane, Owner};
 use crate::util::signal::Signal;
 
 /// Whether a request is ever written. Its caller and the driver race to decide that.
@@ -47,7 +47,7 @@ pub(super) struct Submission {
     pub(super) fate: Fate,
     /// When the request was last written, or else when it was submitted.
     pub(super) since: Instant,
-    pub(super) route: Route,
+    pub(super) lane: Lane,
     owner: Option<Owner>,
     withdrawn: Option<Arc<Signal>>,
     on_reply: OnReply,
@@ -69,20 +69,20 @@ pub(super) enum Finished {
 impl Submission {
     pub(super) fn new<C: Command>(
         command: C,
-        route: Route,
+        lane: Lane,
         budget: Budget,
         report: impl FnOnce(Result<Reply<C::Reply>, Failure>) + Send + 'static,
     ) -> Self {
         Self {
             request: Request::new(&command, budget),
             // A cleanup is written even if its caller gives up.
-            fate: if route == Route::Cleanups {
+            fate: if lane == Lane::Cleanups {
                 Fate::sent()
             } else {
                 Fate::default()
             },
             since: Instant::now(),
-            route,
+            lane,
             owner: command.owner().map(Owner::without_attempt),
             withdrawn: command.withdrawn(),
             on_reply: Box::new(move |request, endpoint, reply| {
@@ -116,7 +116,7 @@ impl Submission {
 
     /// Whether the request is still worth writing. A cleanup always is.
     pub(super) fn is_wanted(&self) -> bool {
-        if self.route == Route::Cleanups {
+        if self.lane == Lane::Cleanups {
             return true;
         }
         let is_withdrawn = self
@@ -134,7 +134,7 @@ impl Submission {
 
     /// Whether `other` is a cleanup that this request would undo by running after it.
     pub(super) fn would_undo(&self, other: &Self) -> bool {
-        self.route != Route::Cleanups && other.route == Route::Cleanups && self.owner == other.owner
+        self.lane != Lane::Cleanups && other.lane == Lane::Cleanups && self.owner == other.owner
     }
 
     /// Returns how soon this request needs a dead connection to be replaced. `Duration::MAX` leaves
@@ -143,9 +143,9 @@ impl Submission {
     /// Only renewals may close the connection early, because the others on it can be resent. An
     /// acquire cannot, so on the other multiplexer, a caller with less time only stops waiting.
     pub(super) fn max_round_trip(&self) -> Duration {
-        match self.route {
-            Route::Renewals => self.request.budget.max_round_trip,
-            Route::Main | Route::Polls | Route::Cleanups => Duration::MAX,
+        match self.lane {
+            Lane::Renewals => self.request.budget.max_round_trip,
+            Lane::Main | Lane::Polls | Lane::Cleanups => Duration::MAX,
         }
     }
 }

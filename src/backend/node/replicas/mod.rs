@@ -28,7 +28,7 @@ use super::optional::query_if_allowed;
 use super::pool::{Pool, Pooled};
 use super::replication::{ReplicaWait, encode_wait};
 use crate::backend::budget::Budget;
-use crate::backend::connection::{Acks, Connection, Term};
+use crate::backend::connection::{Acks, Capability, Connection, Term};
 use crate::backend::failure::Failure;
 use crate::error::{Delivery, ErrorKind};
 use crate::protocol::Keys;
@@ -66,16 +66,6 @@ struct State {
     online: u32,
     /// When to ask for that again. `None` before the first answer.
     survey_due_at: Option<Instant>,
-    wait: Support,
-}
-
-/// Whether `WAIT` works.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Support {
-    #[default]
-    Unknown,
-    Works,
-    MissingUntil(Instant),
 }
 
 /// The result of [`Replicas::time`].
@@ -86,18 +76,6 @@ pub(crate) enum ReplicaTiming {
     CannotWait,
     /// There are none to wait for, or one has not acknowledged.
     Unknown,
-}
-
-impl State {
-    /// Returns how many replicas must acknowledge, or `None` if that takes a survey.
-    fn expected(&self) -> Option<u32> {
-        self.survey_due_at?;
-        match (self.tally.expected(), self.wait) {
-            (0, _) | (_, Support::MissingUntil(_)) => Some(0),
-            (count, Support::Works) => Some(count),
-            (_, Support::Unknown) => None,
-        }
-    }
 }
 
 impl Replicas {
@@ -132,7 +110,14 @@ impl Replicas {
 
     /// Returns how many replicas a write in `term` waits for, or `None` if that is not known.
     pub(crate) fn expected(&self, term: Term) -> Option<u32> {
-        self.state(term)?.expected()
+        let state = self.state(term)?;
+        state.survey_due_at?;
+        let count = state.tally.expected();
+        if count == 0 || self.pool.endpoint().has(Capability::Wait)? {
+            Some(count)
+        } else {
+            Some(0)
+        }
     }
 
     /// Returns the `WAIT` to send behind a write in `term`, whose reply may take `timeout`.
@@ -172,15 +157,12 @@ impl Replicas {
         self.survey(pool, budget)?;
         let mut pooled = pool.checkout(budget)?;
         let connection = pool.connect_verified(&mut pooled, budget)?;
-        let (count, support) = match self.state(connection.term()) {
-            Some(state) => (state.tally.expected(), state.wait),
-            None => return Ok(ReplicaTiming::Unknown),
-        };
-        match support {
-            _ if count == 0 => return Ok(ReplicaTiming::Unknown),
-            Support::Unknown => return Ok(ReplicaTiming::Unknown),
-            Support::MissingUntil(_) => return Ok(ReplicaTiming::CannotWait),
-            Support::Works => {}
+        let listed = self.state(connection.term());
+        let count = listed.map_or(0, |state| state.tally.expected());
+        match pool.endpoint().has(Capability::Wait) {
+            Some(true) if count > 0 => {}
+            Some(false) if count > 0 => return Ok(ReplicaTiming::CannotWait),
+            _ => return Ok(ReplicaTiming::Unknown),
         }
         let probe = self.probe(connection, &keys.probe(), count, budget)?;
         Ok(match probe {
@@ -220,7 +202,7 @@ impl Replicas {
                 Err(Failure::malformed(&connection.address(), "WAIT"))
             }
             Err(failure) if failure.error.kind() == ErrorKind::Unsupported => {
-                self.record_support(connection.term(), false);
+                connection.record(Capability::Wait, false);
                 Ok(None)
             }
             Err(failure) => Err(failure),
@@ -252,7 +234,8 @@ impl Replicas {
         if self.expected(term).is_none() {
             // Some proxies hang up on `WAIT`, which behind a write would lose that write's reply.
             let reply = query_if_allowed(pool, pooled, redis::cmd("WAIT").arg(0).arg(1), budget)?;
-            self.record_support(term, matches!(reply, Some(Value::Int(_))));
+            let works = matches!(reply, Some(Value::Int(_)));
+            pooled.managed.connection()?.record(Capability::Wait, works);
         }
         Ok(())
     }
@@ -268,19 +251,6 @@ impl Replicas {
             Some(_) => now + SURVEY_INTERVAL,
             None => now + SUSPENSION,
         });
-        if matches!(state.wait, Support::MissingUntil(until) if now >= until) {
-            state.wait = Support::Unknown;
-        }
-    }
-
-    fn record_support(&self, term: Term, works: bool) {
-        if let Some(mut state) = self.state(term) {
-            state.wait = if works {
-                Support::Works
-            } else {
-                Support::MissingUntil(Instant::now() + SUSPENSION)
-            };
-        }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! To the primary, a replica that has been promoted looks like one that has died. In the first case
 //! the write is lost, and in the second it must not fail. One thread tells them apart for all
-//! callers, in *rounds*:
+//! callers, in *inquiries*:
 //!
 //! 1. It writes a key and waits for the replicas for a whole second, which is a *probe*. They apply
 //!    writes in order, so if all of them acknowledge it, they have the callers' writes too.
@@ -10,9 +10,9 @@
 //!    still answers, the missing replicas are left behind and the replies count.
 //!
 //! Only step 2 lowers the number of replicas to expect. A caller's own `WAIT` may be too brief to
-//! prove anything, and the caller may give up before the round has ended.
+//! prove anything, and the caller may give up before the inquiry has ended.
 //!
-//! Between rounds, the thread keeps probing for the replicas that it has left behind. Each `WAIT`
+//! Between inquiries, the thread keeps probing for the replicas that it has left behind. Each `WAIT`
 //! ends as soon as one more acknowledges, which matters because an operator who has restarted a
 //! replica may promote it the moment that it has caught up.
 
@@ -34,7 +34,7 @@ use crate::timing::{FAILOVER_DELAY, MAX_REPLICA_LAG};
 use crate::util::signal::Signal;
 use crate::util::worker::{Inbox, Worker, recv_parked};
 
-/// How often a round asks who the primary is, so that a failover ends it early.
+/// How often an inquiry asks who the primary is, so that a failover ends it early.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The sentinels, or a cluster.
@@ -44,10 +44,10 @@ pub(crate) trait Authority: Send + Sync {
 }
 
 pub(super) struct Prober {
-    worker: Worker<Arc<Round>>,
-    /// The round that callers can still join, because its probe has not been written yet.
-    next: Mutex<Option<Arc<Round>>>,
-    /// The number of rounds that have no verdict yet.
+    worker: Worker<Arc<Inquiry>>,
+    /// The inquiry that callers can still join, because its probe has not been written yet.
+    next: Mutex<Option<Arc<Inquiry>>>,
+    /// The number of inquiries that have no verdict yet.
     undecided: AtomicUsize,
 }
 
@@ -61,32 +61,32 @@ impl Prober {
     }
 }
 
-struct Round {
+struct Inquiry {
     term: Term,
     /// The key that probes write.
     key: String,
     authority: Weak<dyn Authority>,
-    /// When the primary had applied the first write that this round is about.
+    /// When the primary had applied the first write that this inquiry is about.
     written_at: Instant,
     verdict: OnceLock<Result<(), Failure>>,
     ended: Signal,
 }
 
-/// A write that counts only once a round has accepted it.
+/// A write that counts only once an inquiry has accepted it.
 pub(crate) struct Shortfall {
-    round: Arc<Round>,
+    inquiry: Arc<Inquiry>,
     address: Arc<str>,
 }
 
 impl Shortfall {
     /// Returns the signal that is sent when there is a verdict.
     pub(crate) fn ended(&self) -> &Signal {
-        &self.round.ended
+        &self.inquiry.ended
     }
 
     /// Returns the verdict, or a timeout if there is none yet.
     pub(crate) fn verdict(&self) -> Result<(), Failure> {
-        if let Some(verdict) = self.round.verdict.get() {
+        if let Some(verdict) = self.inquiry.verdict.get() {
             return verdict.clone();
         }
         let message = format!("a replica of {} has not acknowledged", self.address);
@@ -105,7 +105,7 @@ impl Shortfall {
 }
 
 impl Replicas {
-    /// Has the next round cover a write to `keys`, which the primary of `term` had applied by
+    /// Has the next inquiry cover a write to `keys`, which the primary of `term` had applied by
     /// `written_at`.
     pub(crate) fn report_shortfall(
         self: &Arc<Self>,
@@ -120,10 +120,10 @@ impl Replicas {
             undecided,
         } = &self.prober;
         let mut next = next.lock();
-        let round = match &*next {
-            Some(round) if round.term == term => round.clone(),
+        let inquiry = match &*next {
+            Some(inquiry) if inquiry.term == term => inquiry.clone(),
             _ => {
-                let round = Arc::new(Round {
+                let inquiry = Arc::new(Inquiry {
                     term,
                     key: keys.probe(),
                     authority,
@@ -132,8 +132,8 @@ impl Replicas {
                     ended: Signal::default(),
                 });
                 undecided.fetch_add(1, Ordering::SeqCst);
-                let _ = worker.sender().send(round.clone());
-                next.insert(round).clone()
+                let _ = worker.sender().send(inquiry.clone());
+                next.insert(inquiry).clone()
             }
         };
         drop(next);
@@ -142,20 +142,20 @@ impl Replicas {
             .start(move |inbox| run(&replicas, &inbox))
             .map_err(Failure::maybe_applied)?;
         Ok(Shortfall {
-            round,
+            inquiry,
             address: self.pool.endpoint().address(),
         })
     }
 
-    fn run_round(&self, round: &Arc<Round>) {
-        // A write that is reported from now on may follow the probe, so it needs another round.
+    fn run_inquiry(&self, inquiry: &Arc<Inquiry>) {
+        // A write that is reported from now on may follow the probe, so it needs another inquiry.
         let mut next = self.prober.next.lock();
-        next.take_if(|next| Arc::ptr_eq(next, round));
+        next.take_if(|next| Arc::ptr_eq(next, inquiry));
         drop(next);
-        let verdict = self.judge(round).map_err(as_lost_reply);
-        let _ = round.verdict.set(verdict);
+        let verdict = self.judge(inquiry).map_err(as_lost_reply);
+        let _ = inquiry.verdict.set(verdict);
         self.prober.undecided.fetch_sub(1, Ordering::SeqCst);
-        round.ended.send();
+        inquiry.ended.send();
     }
 
     /// Whether a replica may have been promoted, so that this primary's latest grants are void.
@@ -163,23 +163,28 @@ impl Replicas {
         self.prober.undecided.load(Ordering::SeqCst) > 0
     }
 
-    fn judge(&self, round: &Round) -> Result<(), Failure> {
+    fn judge(&self, inquiry: &Inquiry) -> Result<(), Failure> {
         let mut pooled = self.connect()?;
-        let state = self.state(round.term).ok_or_else(|| self.replaced())?;
-        let expected = state.expected().unwrap_or(state.tally.expected());
+        let state = self.state(inquiry.term).ok_or_else(|| self.replaced())?;
+        let listed = state.tally.expected();
         drop(state);
+        let expected = self.expected(inquiry.term).unwrap_or(listed);
         if expected == 0 {
             return Ok(());
         }
         let connection = pooled.managed.connection()?;
         let probed_at = Instant::now();
-        let acknowledged = self.probe_in_full(connection, round, expected)?;
+        let acknowledged = self.probe_in_full(connection, inquiry, expected)?;
         let Some(acknowledged) = acknowledged.filter(|&count| count < expected) else {
             return Ok(());
         };
-        self.rule_out_failover(connection, round, hold_until(round.written_at, probed_at))?;
+        self.rule_out_failover(
+            connection,
+            inquiry,
+            hold_until(inquiry.written_at, probed_at),
+        )?;
 
-        let mut state = self.state(round.term).ok_or_else(|| self.replaced())?;
+        let mut state = self.state(inquiry.term).ok_or_else(|| self.replaced())?;
         state.tally.lower(acknowledged, Instant::now());
         drop(state);
         let address = connection.address();
@@ -203,17 +208,17 @@ impl Replicas {
     fn probe_in_full(
         &self,
         connection: &mut Connection,
-        round: &Round,
+        inquiry: &Inquiry,
         count: u32,
     ) -> Result<Option<u32>, Failure> {
-        if connection.term() != round.term {
+        if connection.term() != inquiry.term {
             return Err(self.replaced());
         }
         // However short the timeouts are, this leaves the `WAIT` all of its time.
         let timeouts = self.pool.config.timeouts;
         let deadline = Instant::now() + timeouts.io + 2 * MAX_REPLICA_LAG;
         let budget = timeouts.budget_until(deadline, Duration::MAX);
-        let acks = self.probe(connection, &round.key, count, budget)?;
+        let acks = self.probe(connection, &inquiry.key, count, budget)?;
         Ok(acks.map(|acks| acks.count))
     }
 
@@ -221,15 +226,15 @@ impl Replicas {
     fn rule_out_failover(
         &self,
         connection: &mut Connection,
-        round: &Round,
+        inquiry: &Inquiry,
         until: Instant,
     ) -> Result<(), Failure> {
         let timeouts = self.pool.config.timeouts;
         loop {
-            let authority = round.authority.upgrade().ok_or_else(|| self.replaced())?;
+            let authority = inquiry.authority.upgrade().ok_or_else(|| self.replaced())?;
             let is_late_enough = Instant::now() >= until;
             let refreshed = authority.refresh(timeouts.budget());
-            if self.pool.endpoint().term() != round.term {
+            if self.pool.endpoint().term() != inquiry.term {
                 return Err(self.replaced());
             }
             // The sentinels keep naming a dead primary for a long time, and the failover that then
@@ -247,11 +252,11 @@ impl Replicas {
         }
     }
 
-    /// Probes for one more replica, if some have been left behind since `round` or before. Returns
+    /// Probes for one more replica, if some have been left behind since `inquiry` or before. Returns
     /// the pause before the next probe, or `None` if none is needed.
-    fn probe_for_return(&self, round: &Round) -> Option<Duration> {
-        self.count_listed(round.term);
-        let state = self.state(round.term)?;
+    fn probe_for_return(&self, inquiry: &Inquiry) -> Option<Duration> {
+        self.count_listed(inquiry.term);
+        let state = self.state(inquiry.term)?;
         if !state.tally.is_probing() {
             return None;
         }
@@ -263,10 +268,10 @@ impl Replicas {
         drop(state);
 
         let began_at = Instant::now();
-        let acknowledged = self
-            .connect()
-            .and_then(|mut pooled| self.probe_in_full(pooled.managed.connection()?, round, wanted));
-        let mut state = self.state(round.term)?;
+        let acknowledged = self.connect().and_then(|mut pooled| {
+            self.probe_in_full(pooled.managed.connection()?, inquiry, wanted)
+        });
+        let mut state = self.state(inquiry.term)?;
         let Ok(Some(acknowledged)) = acknowledged else {
             state.tally.stop_probing();
             return None;
@@ -284,7 +289,7 @@ impl Replicas {
     }
 }
 
-/// Turns the failure of a round into that of the writes that it was about.
+/// Turns the failure of an inquiry into that of the writes that it was about.
 ///
 /// Their callers must not take the probe's problem for their own. After a redirect of its key, for
 /// example, they would follow that redirect, and commit a second time.
@@ -297,20 +302,20 @@ fn as_lost_reply(failure: Failure) -> Failure {
 }
 
 /// The body of the prober's thread. It ends once it is idle, or the node has been dropped.
-fn run(replicas: &Weak<Replicas>, inbox: &Inbox<Arc<Round>>) {
+fn run(replicas: &Weak<Replicas>, inbox: &Inbox<Arc<Inquiry>>) {
     let mut latest = None;
     let mut pause = Duration::ZERO;
     loop {
-        let round = recv_parked(&inbox.messages, Some(Instant::now() + pause));
+        let inquiry = recv_parked(&inbox.messages, Some(Instant::now() + pause));
         let Some(replicas) = replicas.upgrade() else {
             return;
         };
         pause = Duration::ZERO;
-        if let Some(round) = round {
-            replicas.run_round(&round);
-            latest = Some(round);
-        } else if let Some(round) = &latest
-            && let Some(next) = replicas.probe_for_return(round)
+        if let Some(inquiry) = inquiry {
+            replicas.run_inquiry(&inquiry);
+            latest = Some(inquiry);
+        } else if let Some(inquiry) = &latest
+            && let Some(next) = replicas.probe_for_return(inquiry)
         {
             pause = next;
         } else if inbox.exit_if(|| inbox.messages.is_empty()) {

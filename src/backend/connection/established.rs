@@ -12,18 +12,19 @@
 //! | Obsolete | A new term, or DNS no longer lists its address | No |
 //! | Broken | It has failed or been closed | No |
 //!
-//! The fallback matters during a *refusal*, when new connections fail but existing ones may still
+//! The fallback matters during a *lockout*, when new connections fail but existing ones may still
 //! work. That happens when the server is at its connection limit, for example.
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use redis::{Msg, RedisError, RedisResult, Value};
 
-use super::endpoint::{Endpoint, Term};
+use super::capabilities::{Answer, Capability, MAX_AGE};
+use super::endpoint::Endpoint;
+use super::lineage::{Lineage, Term};
 use super::resolver::Peer;
 use super::role;
 use super::socket::Socket;
@@ -34,10 +35,6 @@ use crate::error::Delivery;
 use crate::timing::{MAX_IDLE, MIN_MEANINGFUL_TIMEOUT, MIN_TIMEOUT};
 use crate::util::clock::BootTime;
 use crate::util::counter::{Counted, Counter};
-
-/// Connections are replaced at this age. If an address is reassigned to a new primary, this limits
-/// how long the client keeps talking to the old one.
-pub(crate) const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// A reply, tagged so that the caller can tell whether its server has since been replaced.
 pub(crate) struct Reply<T> {
@@ -66,30 +63,16 @@ impl Acks {
     }
 }
 
-/// Connections with the same lineage are assumed to lead to the same program. Another one, such as
-/// a proxy, takes its place through a failover, a change in DNS, or a restart that breaks
-/// connections.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Lineage {
-    term: Term,
-    /// `None` for a Unix socket.
-    peer: Option<SocketAddr>,
-    invalidations: u64,
-}
-
 /// An authenticated socket. Once it is [broken](Self::is_broken), it sends nothing more.
 pub(crate) struct Connection {
     endpoint: Arc<Endpoint>,
     /// Counts the connections that are known to work, including this one while `working` is set.
     counter: Counter,
     socket: Socket,
-    /// The endpoint's count of invalidations just before the socket was opened.
-    invalidations: u64,
-    /// The endpoint's term at the same time.
-    term: Term,
+    lineage: Lineage,
     opened_at: BootTime,
     /// Set once a request has succeeded. Connecting proves less, because a server at its connection
-    /// limit accepts a socket first, and only then refuses it.
+    /// limit accepts a socket first, and only then turns it away.
     working: Option<Counted>,
     is_broken: bool,
     /// The timeout of the current request.
@@ -124,25 +107,29 @@ impl Connection {
         let timeout = budget.connect_timeout();
         let socket = endpoint.connect(timeout).map_err(|failure| {
             if is_suspicious(&failure, timeout) && term == endpoint.term() {
-                endpoint.health.record_refusal(&failure.error);
+                endpoint.health.record_lockout(&failure.error);
             }
             failure.with_delivery(Delivery::NotApplied)
         })?;
         let mut connection = Self {
             endpoint: endpoint.clone(),
             counter,
+            lineage: Lineage {
+                term,
+                invalidations,
+                peer: socket.peer.as_ref().map(|peer| peer.address),
+            },
             socket,
-            invalidations,
-            term,
             opened_at: endpoint.clock.now(),
             working: None,
             is_broken: false,
             timeout: Duration::ZERO,
             sent_at: None,
             abandoned: VecDeque::new(),
-            awaits_role: endpoint.role_check.is_due(),
+            awaits_role: false,
         };
-        if connection.awaits_role {
+        if endpoint.checks_role && connection.has(Capability::Hello) != Some(false) {
+            connection.awaits_role = true;
             let sent = connection.write(&role::request());
             sent.map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
         }
@@ -165,7 +152,7 @@ impl Connection {
     pub(crate) fn is_fresh(&self) -> bool {
         let endpoint = &self.endpoint;
         self.is_safe()
-            && self.invalidations == endpoint.invalidations()
+            && self.lineage.invalidations == endpoint.invalidations()
             && endpoint.clock.now().since(self.opened_at) < MAX_AGE
     }
 
@@ -181,26 +168,34 @@ impl Connection {
     }
 
     fn has_primary_changed(&self) -> bool {
-        self.term != self.endpoint.term()
+        self.lineage.term != self.endpoint.term()
     }
 
     pub(crate) fn term(&self) -> Term {
-        self.term
+        self.lineage.term
     }
 
-    pub(crate) fn lineage(&self) -> Lineage {
-        Lineage {
-            term: self.term,
-            peer: self.socket.peer.as_ref().map(|peer| peer.address),
-            invalidations: self.invalidations,
-        }
+    /// Returns whether the server has `capability`, if that is known.
+    pub(crate) fn has(&self, capability: Capability) -> Option<bool> {
+        let now = self.endpoint.clock.now();
+        let applies = |lineage| lineage == self.lineage;
+        self.endpoint.capabilities.get(capability, now, applies)
+    }
+
+    pub(crate) fn record(&self, capability: Capability, is_present: bool) {
+        self.endpoint.capabilities.record(Answer {
+            capability,
+            is_present,
+            lineage: self.lineage,
+            received_at: self.endpoint.clock.now(),
+        });
     }
 
     /// Marks `value` as a reply from this connection's server.
     pub(crate) fn reply<T>(&self, value: T) -> Reply<T> {
         Reply {
             value,
-            term: self.term,
+            term: self.lineage.term,
             acks: None,
         }
     }
@@ -214,7 +209,8 @@ impl Connection {
     /// is replaced because of its age, whose successor would otherwise inherit its [`Lineage`].
     pub(super) fn record_hangup(&mut self) {
         if self.has_hung_up() {
-            self.endpoint.invalidate_connections(self.invalidations);
+            self.endpoint
+                .invalidate_connections(self.lineage.invalidations);
         }
     }
 
@@ -453,11 +449,11 @@ impl Connection {
 
     /// Returns the shortest timeout that may close this socket.
     ///
-    /// A timeout closes the socket, and during a refusal no new one can be opened. A caller with a
+    /// A timeout closes the socket, and during a lockout no new one can be opened. A caller with a
     /// very short timeout could thus close the last connection that can renew leases. To prevent
-    /// that, the minimum is higher during a refusal.
+    /// that, the minimum is higher during a lockout.
     pub(crate) fn min_timeout(&self) -> Duration {
-        if self.working.is_some() && self.endpoint.health.is_refusing() {
+        if self.working.is_some() && self.endpoint.health.is_locking_out() {
             MIN_MEANINGFUL_TIMEOUT
         } else {
             MIN_TIMEOUT
@@ -516,7 +512,11 @@ impl Connection {
     fn recv(&mut self, timeout: Duration) -> RedisResult<Value> {
         if self.awaits_role {
             let received = self.socket.recv(timeout);
-            self.endpoint.role_check.conclude(received)?;
+            // Some proxies hang up on a command that they do not know.
+            if matches!(&received, Err(error) if error.is_connection_dropped()) {
+                self.record(Capability::Hello, false);
+            }
+            role::conclude(received)?;
             self.awaits_role = false;
         }
         while !self.abandoned.is_empty() {
@@ -564,7 +564,7 @@ impl Connection {
         health.record_reply(sent_at, Instant::now());
         if self.working.is_none() && !matches!(reply, Value::ServerError(_)) {
             self.working = Some(self.counter.add());
-            health.clear_refusal();
+            health.clear_lockout();
         }
         Ok(Some(reply))
     }
@@ -586,7 +586,7 @@ impl Connection {
     /// | Any, after the primary has changed | Is closed | Are unaffected |
     /// | The server says that it is a replica | Is closed | Become obsolete |
     /// | A timeout below [`MIN_MEANINGFUL_TIMEOUT`] | Is closed | Are unaffected |
-    /// | Any, before the socket has served a request | Is closed | Are shared, as a refusal begins |
+    /// | Any, before the socket has served a request | Is closed | Are shared, as a lockout begins |
     /// | Any other | Is closed | Become stale |
     pub(crate) fn handle_error(&mut self, error: RedisError) -> Failure {
         let endpoint = &self.endpoint;
@@ -612,14 +612,14 @@ impl Connection {
         } else if self.working.is_none() {
             // The server accepts connections but does not serve them. Older ones may work.
             self.avoid_peer();
-            endpoint.health.record_refusal(&failure.error);
+            endpoint.health.record_lockout(&failure.error);
         } else {
             // A healthy server also closes idle connections, so only a timeout counts against its
             // address.
             if failure.cause == Cause::TimedOut {
                 self.avoid_peer();
             }
-            endpoint.invalidate_connections(self.invalidations);
+            endpoint.invalidate_connections(self.lineage.invalidations);
         }
         self.close();
         failure

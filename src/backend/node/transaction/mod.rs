@@ -9,23 +9,28 @@
 //! must not return to the pool in between. If it went back inside a `MULTI`, the server would queue
 //! the next caller's script instead of running it.
 
+mod replies;
+mod watch;
+
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-use redis::{RedisError, ServerError, Value};
+use redis::Value;
 
+pub(crate) use self::replies::Commit;
+use self::replies::{check_fences, interpret_commit};
+pub(super) use self::watch::honors_watch;
 use super::direct::run_idempotent;
 use super::pool::Pooled;
 use super::replicas::{Replicas, Shortfall};
 use super::replication::ReplicaWait;
-use super::{Node, capacity};
+use super::{Node, overflow};
 use crate::backend::budget::Budget;
-use crate::backend::classify::{MIGRATION_HINT, dropped_commands, ignored_watch};
+use crate::backend::classify::ignored_watch;
 use crate::backend::config::NodeConfig;
-use crate::backend::connection::{Acks, Connection, Lineage, Reply, Term};
-use crate::backend::failure::{Cause, Failure};
-use crate::error::{Delivery, Error, ErrorKind};
-use crate::protocol::{Keys, Transaction, watch_probe};
+use crate::backend::connection::{Acks, Connection, Reply, Term};
+use crate::backend::failure::Failure;
+use crate::error::{Delivery, ErrorKind};
+use crate::protocol::Transaction;
 use crate::timing::{MAX_REPLICA_HOLD, PRIMARY_POLL_INTERVAL};
 use crate::util::signal::Signal;
 
@@ -67,18 +72,6 @@ pub(crate) trait Monitor {
     fn refresh(&self, budget: Budget) -> Result<(), Failure>;
 }
 
-/// The known outcomes of an attempt. A [`Failure`] that may have been applied means that the
-/// `EXEC` may still be in flight.
-pub(crate) enum Commit {
-    Committed(Vec<Value>),
-    /// Committed on the primary, but not acknowledged by enough replicas.
-    Unreplicated(Failure),
-    /// A watched key changed, perhaps only through a renewal.
-    Aborted,
-    /// The fence with this index does not hold.
-    NotHeld(usize),
-}
-
 /// Runs the transaction once, and leaves its connection fit for the next request.
 pub(super) fn attempt(
     node: &Node,
@@ -88,7 +81,7 @@ pub(super) fn attempt(
     budget: Budget,
 ) -> Result<Reply<Commit>, Failure> {
     let pool = &node.pool;
-    let checkout = || capacity::checkout(pool, node.overflow.as_ref(), budget);
+    let checkout = || overflow::checkout(pool, node.overflow.as_ref(), budget);
     match round_trips {
         RoundTrips::One => run_idempotent(pool, &mut checkout()?, budget, |connection| {
             read(connection, transaction, monitor, budget)
@@ -142,9 +135,8 @@ fn prepare_and_commit(
     wait: &CommitWait<'_>,
     budget: Budget,
 ) -> Result<Reply<Commit>, Failure> {
-    let probe = &node.watch_probe;
     let prepared = run_idempotent(&node.pool, &mut pooled, budget, |connection| {
-        if !transaction.is_read() && !probe.passes(connection, transaction.keys(), budget)? {
+        if !transaction.is_read() && !honors_watch(connection, transaction.keys(), budget)? {
             return Err(ignored_watch(&connection.address()).into());
         }
         let replies = connection.send_pipeline(&transaction.prepare(), budget)?;
@@ -182,56 +174,6 @@ fn clean_up(connection: &mut Connection, result: Result<&Commit, &Failure>, budg
         Err(failure) if failure.delivery == Delivery::MaybeApplied => connection.close(),
         // The attempt may have stopped between `MULTI` and `EXEC`.
         Ok(Commit::NotHeld(_)) | Err(_) => connection.reset(budget),
-    }
-}
-
-/// Finds out whether a node honors `WATCH`.
-///
-/// A proxy that sends `WATCH` and `EXEC` over different connections accepts both, but then commits
-/// regardless. Any address can lead to one, even an address that a sentinel or a cluster announces.
-#[derive(Default)]
-pub(super) struct WatchProbe {
-    /// A success holds only for the connections that lead to the same program.
-    passed_on: Mutex<Option<Lineage>>,
-}
-
-impl WatchProbe {
-    /// Returns whether `WATCH` works on `connection`. Unless that is known, it takes a round trip.
-    pub(super) fn passes(
-        &self,
-        connection: &mut Connection,
-        keys: &Keys,
-        budget: Budget,
-    ) -> Result<bool, Failure> {
-        let lineage = Some(connection.lineage());
-        if *self.passed_on.lock() == lineage {
-            return Ok(true);
-        }
-        let works = probe_watch(connection, keys, budget)?;
-        if works {
-            *self.passed_on.lock() = lineage;
-        }
-        Ok(works)
-    }
-}
-
-/// Returns whether a change to a watched key aborts a transaction.
-fn probe_watch(connection: &mut Connection, keys: &Keys, budget: Budget) -> Result<bool, Failure> {
-    let replies = connection.send_pipeline(&watch_probe(keys), budget)?;
-    for reply in &replies {
-        if let Value::ServerError(error) = reply {
-            let failure = rejection(connection, keys, error.clone().into());
-            connection.reset(budget);
-            return Err(failure);
-        }
-    }
-    match replies.last() {
-        Some(Value::Nil) => Ok(true),
-        Some(Value::Array(_)) => Ok(false),
-        _ => {
-            connection.close();
-            Err(Failure::malformed(&connection.address(), "EXEC"))
-        }
     }
 }
 
@@ -342,111 +284,5 @@ fn commit(
         }
         // The primary may have been replaced, so this is like a lost reply to the `EXEC`.
         Err(failure) => Err(failure),
-    }
-}
-
-/// Interprets the `replies` to the second half.
-fn interpret_commit(
-    connection: &mut Connection,
-    transaction: &Transaction,
-    mut replies: Vec<Value>,
-) -> Result<Commit, Failure> {
-    match replies.pop() {
-        // Each of the remaining replies belongs to a command, which must have a result too.
-        Some(Value::Array(results)) if results.len() < replies.len() => {
-            let error = dropped_commands(&connection.address());
-            Err(Failure::maybe_applied(error))
-        }
-        Some(Value::Array(results)) => Ok(Commit::Committed(results)),
-        Some(Value::Nil) => Ok(Commit::Aborted),
-        Some(Value::ServerError(error)) if !proves_abort(&error) => {
-            let failure = connection.handle_error(error.into());
-            Err(failure.with_delivery(Delivery::MaybeApplied))
-        }
-        Some(Value::ServerError(abort)) => {
-            // `EXECABORT` only says that a command could not be queued. That command's own reply
-            // says why.
-            let cause = replies
-                .into_iter()
-                .find_map(|reply| reply.extract_error().err());
-            let failure = rejection(
-                connection,
-                transaction.keys(),
-                cause.unwrap_or(abort.into()),
-            );
-            let kind = failure.error.kind();
-            if failure.cause == Cause::Other
-                && matches!(kind, ErrorKind::Script | ErrorKind::Unsupported)
-            {
-                // One of the application's commands is malformed or unknown.
-                let error = Error::new(ErrorKind::Command, failure.error.message());
-                return Err(Failure::not_applied(error));
-            }
-            Err(failure)
-        }
-        _ => Err(Failure::malformed(&connection.address(), "EXEC")),
-    }
-}
-
-/// Whether this reply to `EXEC` proves that the commands have not run.
-///
-/// Other errors may come from a proxy that has forwarded the `EXEC` and then lost its connection to
-/// the server.
-fn proves_abort(error: &ServerError) -> bool {
-    let details = error.details().unwrap_or("");
-    match error.code() {
-        "EXECABORT" | "MOVED" | "ASK" | "CROSSSLOT" | "NOPERM" => true,
-        // Proxies use this code too, so only a cluster node's own words count.
-        "TRYAGAIN" => details == "Multiple keys request during rehashing of slot",
-        _ => details.starts_with("unknown command"),
-    }
-}
-
-/// Interprets the `replies` to the first half. Returns the index of a fence that does not hold.
-fn check_fences(
-    connection: &mut Connection,
-    transaction: &Transaction,
-    replies: &[Value],
-) -> Result<Option<usize>, Failure> {
-    for reply in replies {
-        // A lock key of the wrong type is simply not held.
-        if let Value::ServerError(error) = reply
-            && error.code() != "WRONGTYPE"
-        {
-            return Err(rejection(
-                connection,
-                transaction.keys(),
-                error.clone().into(),
-            ));
-        }
-    }
-    Ok(transaction.broken_fence(replies))
-}
-
-/// Classifies an error reply that prevented a commit under the lock with `keys`.
-fn rejection(connection: &mut Connection, keys: &Keys, error: RedisError) -> Failure {
-    let slot = Keys::slot_of(&keys.lock);
-    // A redirect for another slot is about one of the application's keys, so following it would
-    // only lead away from the lock.
-    let redirects_other_slot = error
-        .redirect_node()
-        .is_some_and(|(_, other)| other != slot);
-    if error.code() == Some("CROSSSLOT") || redirects_other_slot {
-        return Failure::not_applied(
-            Error::invalid("the keys of a transaction must share the lock's hash slot")
-                .with_hint("give the lock name and the keys one hash tag, such as {stock}"),
-        );
-    }
-    let failure = connection.handle_error(error);
-    match failure.cause {
-        // The lock and the data may be on different nodes, so wait for the migration to finish.
-        Cause::Ask(_) => {
-            let error = Error::unavailable("the lock's slot is being migrated");
-            Failure {
-                cause: Cause::Migrating,
-                ..Failure::not_applied(error.with_hint(MIGRATION_HINT))
-            }
-        }
-        _ => failure.with_delivery(Delivery::NotApplied),
     }
 }
