@@ -65,7 +65,7 @@ pub(crate) struct Budget {
     timeouts: Timeouts,
     /// Shortens the configured timeouts, for the sake of a short lease.
     pub(super) max_round_trip: Duration,
-    began_at: Instant,
+    pub(super) began_at: Instant,
     deadline: Instant,
 }
 
@@ -147,8 +147,7 @@ impl Budget {
 
     /// Whether there was time for the configured timeout. Missing a shorter one proves nothing.
     pub(crate) fn began_with_full_io_timeout(self) -> bool {
-        let total = self.deadline.saturating_duration_since(self.began_at);
-        total.min(self.max_round_trip) >= self.timeouts.io
+        self.length().min(self.max_round_trip) >= self.timeouts.io
     }
 }
 

@@ -1,12 +1,13 @@
 //! The settings that all nodes of a client share.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
 use scheduled_thread_pool::ScheduledThreadPool;
 
+use super::authority::Authority;
 use super::budget::Timeouts;
 use super::connection::CredentialsProvider;
 use crate::error::{Error, Result};
@@ -30,9 +31,18 @@ pub(crate) struct NodeConfig {
     pub(crate) reporter: Reporter,
     pub(crate) credentials: Option<CredentialsProvider>,
     pub(crate) address_mapping: AddressMapping,
+    /// Set by a topology that announces its failovers, for its own nodes.
+    pub(crate) authority: Option<Weak<dyn Authority>>,
 }
 
 impl NodeConfig {
+    pub(super) fn with_authority(&self, authority: Weak<dyn Authority>) -> Self {
+        Self {
+            authority: Some(authority),
+            ..self.clone()
+        }
+    }
+
     /// Returns how long a restarted node grants no locks.
     pub(crate) fn quarantine(&self) -> Option<Duration> {
         self.max_ttl.map(|max| max + Duration::from_secs(60))

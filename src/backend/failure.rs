@@ -88,20 +88,14 @@ impl Failure {
 
     pub(crate) fn timed_out(address: &str, delivery: Delivery) -> Self {
         let error = Error::unavailable(format!("request to {address} timed out"));
-        Self {
-            delivery,
-            cause: Cause::TimedOut,
-            ..Self::not_applied(error.on_node(address))
-        }
+        let failure = Self::not_applied(error.on_node(address));
+        failure.with_cause(Cause::TimedOut).with_delivery(delivery)
     }
 
     /// Returns the failure of a request whose connection broke because of `cause`.
     pub(super) fn disconnected(address: &str, cause: impl fmt::Display) -> Self {
         let error = Error::unavailable(format!("connection to {address} failed: {cause}"));
-        Self {
-            cause: Cause::Disconnected,
-            ..Self::maybe_applied(error.on_node(address))
-        }
+        Self::maybe_applied(error.on_node(address)).with_cause(Cause::Disconnected)
     }
 
     /// Returns the failure of a request whose connection the client has closed for another reason.
@@ -112,10 +106,7 @@ impl Failure {
     /// Returns the failure of a request whose server is no longer the primary.
     pub(super) fn replaced(address: &str) -> Self {
         let error = Error::unavailable("the primary was replaced during the request");
-        Self {
-            cause: Cause::Disconnected,
-            ..Self::maybe_applied(error.on_node(address))
-        }
+        Self::maybe_applied(error.on_node(address)).with_cause(Cause::Disconnected)
     }
 
     pub(crate) fn unreplicated_grant_is_gone() -> Self {
@@ -127,10 +118,7 @@ impl Failure {
     pub(super) fn malformed(address: &str, request: &str) -> Self {
         let message = format!("{address} sent an unexpected reply to {request}");
         let error = Error::new(ErrorKind::Script, message);
-        Self {
-            cause: Cause::Malformed,
-            ..Self::maybe_applied(error.on_node(address))
-        }
+        Self::maybe_applied(error.on_node(address)).with_cause(Cause::Malformed)
     }
 
     /// Turns a failure that has closed a socket into that of the requests that were written behind
@@ -142,6 +130,10 @@ impl Failure {
         } else {
             self.with_delivery(Delivery::MaybeApplied)
         }
+    }
+
+    pub(crate) fn with_cause(self, cause: Cause) -> Self {
+        Self { cause, ..self }
     }
 
     pub(crate) fn with_delivery(self, delivery: Delivery) -> Self {

@@ -50,7 +50,7 @@ pub(crate) enum Hazard {
     /// 3. The acquire arrives, and the server grants a lock that nobody will release.
     LateAcquire,
     /// The confirmation may have come from a primary that has been replaced without the client's
-    /// knowledge. The new one would then keep the lock. See `primary/failover.rs`.
+    /// knowledge. The new one would then keep the lock. See `node/confirmation.rs`.
     Failover,
 }
 

@@ -10,7 +10,7 @@ use super::background::CleanupTarget;
 use super::budget::Budget;
 use super::failure::Failure;
 use super::follow_up::Hazard;
-use super::node::{Node, Notifications, Shortfall};
+use super::node::{Hold, Node, Notifications};
 use super::pipeline::{PendingReply, Pipeline};
 use crate::error::Result;
 use crate::protocol::{
@@ -86,43 +86,46 @@ pub(crate) trait LockStore: CleanupTarget {
     fn has_pending(&self) -> bool;
 }
 
+/// One attempt to acquire a lock.
+pub(crate) struct Attempt<'a, S> {
+    pub(crate) acquire: &'a Acquire<S>,
+    /// `None` if the caller does not join the queue.
+    pub(crate) notifications: Option<&'a Notifications>,
+    pub(crate) budget: Budget,
+}
+
+impl<'a, S> Attempt<'a, S> {
+    pub(crate) fn new(
+        acquire: &'a Acquire<S>,
+        notifications: &'a Option<Notifications>,
+        budget: Budget,
+    ) -> Self {
+        Self {
+            acquire,
+            notifications: notifications.as_ref(),
+            budget,
+        }
+    }
+}
+
+pub(crate) type AttemptResult<S> = Result<AcquireReply<<S as AcquireSpec>::Reply>, Failure>;
+
 /// Makes the attempts of one call, and keeps what the deployment must remember between them.
 pub(crate) trait Acquirer<S: AcquireSpec> {
     /// Sends an attempt as part of a `pipeline`. [`collect`](Self::collect) must follow.
-    fn begin(
-        &mut self,
-        acquire: &Acquire<S>,
-        notifications: Option<&Notifications>,
-        budget: Budget,
-        pipeline: &mut Pipeline,
-    );
+    fn begin(&mut self, attempt: &Attempt<S>, pipeline: &mut Pipeline);
 
     /// Sends the second round of an attempt that has been begun, if the first shows that it needs
     /// one. Calling this for all attempts of a pipeline lets their second rounds overlap too.
-    fn advance(&mut self, _: &Acquire<S>, _: Option<&Notifications>, _: Budget) {}
+    fn advance(&mut self, _: &Attempt<S>) {}
 
     /// Finishes the attempt that has been begun. Returns `None` if it has not been applied and
     /// needs to be sent by itself, such as after a redirect.
-    fn collect(
-        &mut self,
-        acquire: &Acquire<S>,
-        notifications: Option<&Notifications>,
-        budget: Budget,
-    ) -> Option<Result<AcquireReply<S::Reply>, Failure>>;
+    fn collect(&mut self, attempt: &Attempt<S>, hold: &dyn Hold) -> Option<AttemptResult<S>>;
 
     /// Makes one attempt. After [`prepare_to_block`](Self::prepare_to_block), the server first
     /// waits for the lock to be released.
-    fn attempt(
-        &mut self,
-        acquire: &Acquire<S>,
-        notifications: Option<&Notifications>,
-        budget: Budget,
-    ) -> Result<AcquireReply<S::Reply>, Failure>;
-
-    /// Returns the verdict that the last attempt's grant has to await, if replicas lack it.
-    fn take_shortfall(&mut self) -> Option<Shortfall> {
-        None
-    }
+    fn attempt(&mut self, attempt: &Attempt<S>, hold: &dyn Hold) -> AttemptResult<S>;
 
     /// Makes the next attempt a blocked claim. Returns `false` if no connection is available.
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool;

@@ -151,6 +151,14 @@ impl<S: AcquireSpec> Command for Acquire<S> {
         }
     }
 
+    /// Such a primary grants locks that their callers never get. Its successor would seem to have
+    /// forgotten those, and would start a protective cooldown for nobody's sake.
+    fn distrust(&self, reply: &mut Self::Reply) {
+        if let AcquireReply::Busy(busy) = reply {
+            busy.sighting = self.sighting.clone();
+        }
+    }
+
     fn owner(&self) -> Option<Owner> {
         Some(self.owner)
     }

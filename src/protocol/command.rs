@@ -50,6 +50,9 @@ pub(crate) trait Command: Clone + Send + 'static {
         false
     }
 
+    /// Removes from `reply` what must not be believed of a primary that may be being replaced.
+    fn distrust(&self, _reply: &mut Self::Reply) {}
+
     /// Returns the reply to assume if a key holds unrelated data. `None` makes that an error.
     fn on_key_conflict(&self) -> Option<Self::Reply> {
         None
@@ -99,10 +102,22 @@ impl<R> Replication<R> {
         }
     }
 
-    /// Whether a reply that needs replicas needs all of those that are in sync.
-    pub(crate) fn needs_all(&self) -> bool {
-        matches!(self, Self::Wait { .. })
+    /// Returns the replicas to wait for, before it is known what the reply will be.
+    pub(crate) fn scope(&self) -> Scope {
+        match self {
+            Self::None => Scope::None,
+            Self::Minimum { .. } => Scope::Minimum,
+            Self::Wait { .. } => Scope::All,
+        }
     }
+}
+
+/// Which replicas a request waits for. See [`Replication`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    None,
+    Minimum,
+    All,
 }
 
 /// How sure a client must be that it is talking to the current primary.

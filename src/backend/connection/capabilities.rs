@@ -44,13 +44,18 @@ impl Answer {
 
 /// The answers of one endpoint's servers, oldest first.
 #[derive(Default)]
-pub(super) struct Capabilities(Mutex<Vec<Answer>>);
+pub(crate) struct Capabilities(Mutex<Vec<Answer>>);
 
 impl Capabilities {
     pub(super) fn record(&self, answer: Answer) {
         let mut answers = self.0.lock();
         answers.retain(|old| old.capability != answer.capability || old.lineage != answer.lineage);
         answers.push(answer);
+    }
+
+    /// Makes the next request that needs `capability` find out again.
+    pub(crate) fn forget(&self, capability: Capability) {
+        self.0.lock().retain(|old| old.capability != capability);
     }
 
     /// Returns the latest answer from a lineage that `applies`, if there is one.

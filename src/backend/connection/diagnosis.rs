@@ -80,10 +80,8 @@ impl Endpoint {
                 "check the host name",
             ),
         };
-        Failure {
-            cause,
-            ..self.not_connected(Error::unavailable(message).with_hint(hint))
-        }
+        self.not_connected(Error::unavailable(message).with_hint(hint))
+            .with_cause(cause)
     }
 
     /// Explains a `failure` to reach the host. An announced address that has never worked may be

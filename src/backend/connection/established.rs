@@ -36,33 +36,6 @@ use crate::timing::{MAX_IDLE, MIN_MEANINGFUL_TIMEOUT, MIN_TIMEOUT};
 use crate::util::clock::BootTime;
 use crate::util::counter::{Counted, Counter};
 
-/// A reply, tagged so that the caller can tell whether its server has since been replaced.
-pub(crate) struct Reply<T> {
-    pub(crate) value: T,
-    /// The term in which the connection to that server was opened.
-    pub(crate) term: Term,
-    /// `None` unless a `WAIT` has followed the request.
-    pub(crate) acks: Option<Acks>,
-}
-
-/// How many replicas have acknowledged a write.
-#[derive(Clone, Copy)]
-pub(crate) struct Acks {
-    pub(crate) count: u32,
-    /// When the primary had applied the write.
-    pub(crate) written_at: Instant,
-}
-
-impl Acks {
-    /// For a write whose reply has just arrived, and that no `WAIT` has followed.
-    pub(crate) fn none() -> Self {
-        Self {
-            count: 0,
-            written_at: Instant::now(),
-        }
-    }
-}
-
 /// An authenticated socket. Once it is [broken](Self::is_broken), it sends nothing more.
 pub(crate) struct Connection {
     endpoint: Arc<Endpoint>,
@@ -191,15 +164,6 @@ impl Connection {
         });
     }
 
-    /// Marks `value` as a reply from this connection's server.
-    pub(crate) fn reply<T>(&self, value: T) -> Reply<T> {
-        Reply {
-            value,
-            term: self.lineage.term,
-            acks: None,
-        }
-    }
-
     /// Whether the server may have closed the socket. Call this only between requests.
     pub(crate) fn may_be_closed(&mut self) -> bool {
         self.has_hung_up() || self.received_at().elapsed() >= MAX_IDLE
@@ -238,44 +202,41 @@ impl Connection {
 
     /// Sends a packed request. An error reply is a [`Failure`].
     pub(crate) fn send(&mut self, request: &[u8], budget: Budget) -> Result<Value, Failure> {
-        self.begin(request, budget)?;
-        self.read_or_abandon(budget)
-    }
-
-    /// Reads the reply to a blocking command that has been written behind the last request.
-    pub(crate) fn receive(&mut self, budget: Budget) -> Result<Value, Failure> {
-        if self.is_broken {
-            return Err(Failure::closed(&self.address()));
-        }
-        self.timeout = budget.io_timeout().max(self.min_timeout());
-        self.sent_at = None;
-        self.read_or_abandon(budget)
-    }
-
-    /// Sends a command that may block for so long that the wait must not count as a stall.
-    pub(crate) fn send_slow(
-        &mut self,
-        request: &[u8],
-        timeout: Duration,
-    ) -> Result<Value, Failure> {
+        let sent_at = Instant::now();
         self.write(request)?;
-        let received = self.recv(timeout);
-        let Some(reply) = self.on_received(received)? else {
-            return Err(self.time_out(timeout));
-        };
-        reply
-            .extract_error()
-            .map_err(|error| self.handle_error(error))
+        self.receive(Some(sent_at), budget)
     }
 
-    fn read_or_abandon(&mut self, budget: Budget) -> Result<Value, Failure> {
+    /// Reads one reply, and turns an error reply into a [`Failure`]. `sent_at` is when the request
+    /// was written, unless the wait for this reply says nothing about the link.
+    pub(crate) fn receive(
+        &mut self,
+        sent_at: Option<Instant>,
+        budget: Budget,
+    ) -> Result<Value, Failure> {
+        self.expect(sent_at, budget);
         let remaining = budget.remaining().max(MIN_TIMEOUT);
-        if remaining >= self.min_timeout() {
-            return self.read();
-        }
-        let Some(reply) = self.read_within(remaining)? else {
-            return Err(self.abandon(remaining));
+        let reply = if remaining >= self.min_timeout() {
+            self.read()?
+        } else {
+            self.read_within(remaining)?
+                .ok_or_else(|| self.abandon(remaining))?
         };
+        self.check(reply)
+    }
+
+    /// Like [`receive`](Self::receive), for a command that may block for so long that the wait must
+    /// not count as a stall.
+    pub(crate) fn receive_slow(&mut self, timeout: Duration) -> Result<Value, Failure> {
+        let received = self.recv(timeout);
+        let reply = self
+            .on_received(received)?
+            .ok_or_else(|| self.time_out(timeout))?;
+        self.check(reply)
+    }
+
+    /// Turns an error reply into a [`Failure`].
+    pub(crate) fn check(&mut self, reply: Value) -> Result<Value, Failure> {
         reply
             .extract_error()
             .map_err(|error| self.handle_error(error))
@@ -295,9 +256,7 @@ impl Connection {
         let Some(reply) = self.read_unless_hung_up()? else {
             return Ok(None);
         };
-        let reply = reply
-            .extract_error()
-            .map_err(|error| self.handle_error(error));
+        let reply = self.check(reply);
         if !self.is_broken && self.read_unless_hung_up()?.is_none() {
             return Ok(None);
         }
@@ -332,48 +291,6 @@ impl Connection {
         failure.with_limit(Limit::Io(waited))
     }
 
-    /// Pipelines `requests` and returns one result for each.
-    pub(crate) fn send_batch(
-        &mut self,
-        requests: &[Vec<u8>],
-        budget: Budget,
-    ) -> Vec<Result<Value, Failure>> {
-        let mut fatal = self.begin(&requests.concat(), budget).err();
-        requests
-            .iter()
-            .map(|_| self.read_pipelined(&mut fatal))
-            .collect()
-    }
-
-    /// Like [`send_batch`](Self::send_batch), for a blocking command and any behind it.
-    pub(crate) fn send_blocking<const N: usize>(
-        &mut self,
-        requests: [Vec<u8>; N],
-        budget: Budget,
-    ) -> [Result<Value, Failure>; N] {
-        let mut fatal = self.begin(&requests.concat(), budget).err();
-        // The server delays this reply on purpose, so do not record the wait as latency.
-        self.sent_at = None;
-        requests.map(|_| self.read_pipelined(&mut fatal))
-    }
-
-    /// Reads one reply of a pipeline.
-    ///
-    /// A failure that closes the socket is stored in `fatal`, and becomes the result of the
-    /// remaining requests.
-    fn read_pipelined(&mut self, fatal: &mut Option<Failure>) -> Result<Value, Failure> {
-        if let Some(failure) = fatal {
-            return Err(failure.clone());
-        }
-        let reply = self.read();
-        if let Err(failure) = &reply
-            && self.is_broken
-        {
-            *fatal = Some(failure.clone().for_later_requests());
-        }
-        reply
-    }
-
     /// Sends a pipeline. Error replies are returned as values.
     pub(crate) fn send_pipeline(
         &mut self,
@@ -381,7 +298,7 @@ impl Connection {
         budget: Budget,
     ) -> Result<Vec<Value>, Failure> {
         self.begin(&pipeline.get_packed_pipeline(), budget)?;
-        (0..pipeline.len()).map(|_| self.read_raw()).collect()
+        (0..pipeline.len()).map(|_| self.read()).collect()
     }
 
     /// Cancels any pending `WATCH` or `MULTI`, and closes the socket only if that fails. Always
@@ -437,7 +354,7 @@ impl Connection {
     pub(crate) fn ping_subscription(&mut self, budget: Budget) -> Result<Option<Msg>, Failure> {
         self.begin(&redis::cmd("PING").get_packed_command(), budget)?;
         // An error reply is a sign of life too.
-        self.read_raw().map(Msg::from_owned_value)
+        self.read().map(Msg::from_owned_value)
     }
 
     /// Returns the round-trip time of a `PING`.
@@ -462,9 +379,13 @@ impl Connection {
 
     /// Writes `request`, and sets the timeout for reading its replies.
     fn begin(&mut self, request: &[u8], budget: Budget) -> Result<(), Failure> {
-        self.timeout = budget.io_timeout().max(self.min_timeout());
-        self.sent_at = Some(Instant::now());
+        self.expect(Some(Instant::now()), budget);
         self.write(request)
+    }
+
+    fn expect(&mut self, sent_at: Option<Instant>, budget: Budget) {
+        self.timeout = budget.io_timeout().max(self.min_timeout());
+        self.sent_at = sent_at;
     }
 
     /// Writes `request` without waiting.
@@ -477,20 +398,13 @@ impl Connection {
             .map_err(|error| self.handle_error(error))
     }
 
-    /// Reads one reply. An error reply is a [`Failure`].
-    fn read(&mut self) -> Result<Value, Failure> {
-        self.read_raw()?
-            .extract_error()
-            .map_err(|error| self.handle_error(error))
-    }
-
     /// Reads one reply. An error reply is returned as a value.
-    fn read_raw(&mut self) -> Result<Value, Failure> {
+    fn read(&mut self) -> Result<Value, Failure> {
         self.read_within(self.timeout)?
             .ok_or_else(|| self.time_out(self.timeout))
     }
 
-    /// Like [`read_raw`](Self::read_raw), but returns `None` if no bytes move for `timeout`. The
+    /// Like [`read`](Self::read), but returns `None` if no bytes move for `timeout`. The
     /// socket then stays open, and the call can be repeated.
     pub(crate) fn read_within(&mut self, timeout: Duration) -> Result<Option<Value>, Failure> {
         let awaiting = self.await_reply();
@@ -499,13 +413,12 @@ impl Connection {
         self.on_received(received)
     }
 
-    /// Like [`read`](Self::read), but returns `None` instead of waiting. `sent_at` is when the
-    /// request was written, unless it is a blocking command.
+    /// Like [`receive`](Self::receive), but returns `None` instead of waiting.
     pub(crate) fn try_read(&mut self, sent_at: Option<Instant>) -> Result<Option<Value>, Failure> {
         self.sent_at = sent_at;
         let received = self.recv(Duration::ZERO);
-        let reply = self.on_received(received)?.map(Value::extract_error);
-        reply.transpose().map_err(|error| self.handle_error(error))
+        let reply = self.on_received(received)?;
+        reply.map(|reply| self.check(reply)).transpose()
     }
 
     /// Reads the next reply that has not been abandoned.
@@ -642,10 +555,8 @@ mod tests {
 
     #[test]
     fn only_a_short_timeout_says_nothing_about_other_connections() {
-        let failure = |cause| Failure {
-            cause,
-            ..Failure::maybe_applied(Error::unavailable("failed"))
-        };
+        let failure =
+            |cause| Failure::maybe_applied(Error::unavailable("failed")).with_cause(cause);
         let short = MIN_MEANINGFUL_TIMEOUT / 2;
         let long = MIN_MEANINGFUL_TIMEOUT;
         assert!(!is_suspicious(&failure(Cause::TimedOut), short));

@@ -29,7 +29,7 @@ pub use credentials::Credentials;
 pub(crate) use credentials::CredentialsProvider;
 pub(crate) use endpoint::Endpoint;
 pub(super) use endpoint::{join_addresses, parse_voters};
-pub(super) use established::{Acks, Connection, Reply};
+pub(super) use established::Connection;
 pub(super) use lineage::Term;
 pub use managed::{ConnectionManager, ManagedConnection};
 pub(crate) use tls::Tls;

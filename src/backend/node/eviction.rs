@@ -42,8 +42,8 @@ pub(super) fn check(pool: &Pool, pooled: &mut Pooled, budget: Budget) -> Result<
         "{address} has a memory limit and the maxmemory-policy {policy}, so it may evict locks"
     );
     let error = Error::new(ErrorKind::Unsupported, message).on_node(&address);
-    Err(Failure {
-        cause: Cause::Evicting,
-        ..error.suggesting(Remedy::Eviction, EVICTION_HINT).into()
-    })
+    Err(
+        Failure::not_applied(error.suggesting(Remedy::Eviction, EVICTION_HINT))
+            .with_cause(Cause::Evicting),
+    )
 }

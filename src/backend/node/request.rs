@@ -1,13 +1,16 @@
-//! What every request has in common, whichever thread sends it: when it is sent again, and what its
-//! reply means.
+//! One request, whichever thread sends it: its bytes, its replies, and when it is sent again.
+
+use std::mem;
+use std::time::Instant;
 
 use redis::Value;
 
 use super::eviction;
+use super::replica_wait::Acks;
 use crate::backend::budget::Budget;
-use crate::backend::connection::{Connection, Endpoint, Reply, Term};
+use crate::backend::connection::{Endpoint, Term};
 use crate::backend::failure::{Cause, Failure};
-use crate::error::{Delivery, Error, ErrorKind, KeyProblem};
+use crate::error::Delivery;
 use crate::protocol::{Command, Invocation, Lane};
 
 /// Gives a request at most one more attempt, on another socket to the same node.
@@ -52,139 +55,130 @@ impl Resend {
     }
 }
 
-/// One call of a script, without the type of its command.
+/// Commands that are written together, and fail or succeed together.
 pub(super) struct Request {
+    /// Plain commands. They precede the script, if there is one.
+    pub(super) commands: redis::Pipeline,
+    script: Option<ScriptCall>,
     pub(super) budget: Budget,
     /// Whether to check an idle socket with a `PING` first.
     pub(super) needs_ping: bool,
     pub(super) needs_eviction_check: bool,
+    /// Whether the server delays the first reply on purpose, so that it says nothing about the link.
+    pub(super) is_slow: bool,
+    resend: Resend,
+
+    // The remaining fields describe the latest attempt.
+    /// When it was written, or else when the request was created.
+    pub(super) since: Instant,
+    /// The term of its connection.
+    pub(super) term: Term,
+    pub(super) replies: Vec<Result<Value, Failure>>,
+    /// The result of the `WAIT` behind it, if there was one.
+    pub(super) acks: Option<Result<Acks, Failure>>,
+}
+
+struct ScriptCall {
     invocation: Invocation,
     /// See [`Command::is_blind`].
     is_blind: bool,
     /// Whether to send the script itself rather than its hash.
     includes_source: bool,
-    resend: Resend,
-    /// The term of the connection on which the request was last sent.
-    term: Term,
 }
 
 impl Request {
-    pub(super) fn new(command: &impl Command, budget: Budget) -> Self {
+    pub(super) fn new(commands: redis::Pipeline, budget: Budget) -> Self {
         Self {
+            commands,
+            script: None,
             budget,
-            // A blind command must be written even if no reply arrives, and a renewal can simply
-            // be repeated.
-            needs_ping: !command.is_blind() && command.lane() != Lane::Renewals,
-            needs_eviction_check: eviction::applies_to(command),
+            needs_ping: false,
+            needs_eviction_check: false,
+            is_slow: false,
+            resend: Resend::default(),
+            since: Instant::now(),
+            term: Term::default(),
+            replies: Vec::new(),
+            acks: None,
+        }
+    }
+
+    pub(super) fn script(command: &impl Command, budget: Budget) -> Self {
+        let mut request = Self::new(redis::pipe(), budget);
+        request.script = Some(ScriptCall {
             invocation: command.invocation(),
             is_blind: command.is_blind(),
             includes_source: command.is_blind(),
-            resend: Resend {
-                is_safe: command.is_retry_safe(),
-                earlier: None,
-            },
-            term: Term::default(),
-        }
+        });
+        // A blind command must be written even if no reply arrives, and a renewal can simply be
+        // repeated.
+        request.needs_ping = !command.is_blind() && command.lane() != Lane::Renewals;
+        request.needs_eviction_check = eviction::applies_to(command);
+        request.resend.is_safe = command.is_retry_safe();
+        request
     }
 
     /// Omits the script if the `previous` request on the same connection has just loaded it.
     pub(super) fn follow(&mut self, previous: &Self) {
-        if previous.is_blind && self.invocation.has_script_of(&previous.invocation) {
-            self.includes_source = false;
+        if let (Some(call), Some(previous)) = (&mut self.script, &previous.script)
+            && previous.is_blind
+            && call.invocation.has_script_of(&previous.invocation)
+        {
+            call.includes_source = false;
         }
     }
 
-    /// Returns the bytes to write to `connection`, from which the reply is then expected.
-    pub(super) fn encode_for(&mut self, connection: &Connection) -> Vec<u8> {
-        self.term = connection.term();
-        if self.includes_source {
-            self.invocation.eval()
-        } else {
-            self.invocation.evalsha()
+    /// Begins an attempt on a connection of `term`, and appends what to write there to `bytes`.
+    pub(super) fn encode(&mut self, term: Term, bytes: &mut Vec<u8>) {
+        self.since = Instant::now();
+        self.term = term;
+        self.replies.clear();
+        self.acks = None;
+        bytes.extend(self.commands.get_packed_pipeline());
+        match &self.script {
+            Some(call) if call.includes_source => bytes.extend(call.invocation.eval()),
+            Some(call) => bytes.extend(call.invocation.evalsha()),
+            None => {}
         }
     }
 
-    /// Returns whether to send the request again after `failure`, and prepares it for that.
-    pub(super) fn prepare_resend(&mut self, endpoint: &Endpoint, failure: &Failure) -> bool {
-        if failure.cause == Cause::NoScript && !self.includes_source {
-            self.includes_source = true;
+    /// Whether every command has its reply.
+    pub(super) fn is_answered(&self) -> bool {
+        self.replies.len() == self.commands.len() + usize::from(self.script.is_some())
+    }
+
+    /// Ends an attempt that has not been written.
+    pub(super) fn fail(&mut self, failure: Failure) {
+        self.replies = vec![Err(failure)];
+    }
+
+    /// Returns the failure of the last command, which is the one that the others are sent for.
+    pub(super) fn failure(&self) -> Option<&Failure> {
+        self.replies.last()?.as_ref().err()
+    }
+
+    /// Returns all replies, or else the first failure.
+    pub(super) fn take_replies(&mut self) -> Result<Vec<Value>, Failure> {
+        mem::take(&mut self.replies).into_iter().collect()
+    }
+
+    /// Returns whether to make another attempt, and prepares the request for that.
+    pub(super) fn prepare_resend(&mut self, endpoint: &Endpoint) -> bool {
+        let Some(Err(failure)) = self.replies.last() else {
+            return false;
+        };
+        if let Some(call) = &mut self.script
+            && failure.cause == Cause::NoScript
+            && !call.includes_source
+        {
+            call.includes_source = true;
             return true;
         }
         self.resend.try_use(endpoint, failure, self.budget)
     }
 
-    /// Turns the `reply` to the last attempt into the result of `command`.
-    pub(super) fn conclude<C: Command>(
-        &self,
-        endpoint: &Endpoint,
-        command: &C,
-        reply: Result<Value, Failure>,
-    ) -> Result<Reply<C::Reply>, Failure> {
-        let earlier = self.resend.earlier.unwrap_or(Delivery::NotApplied);
-        let result = parse_reply(endpoint, command, reply);
-        Ok(Reply {
-            value: resolve_retry(endpoint, command, earlier, result)?,
-            term: self.term,
-            acks: None,
-        })
+    /// Returns whether an attempt before the latest may have been applied.
+    pub(super) fn earlier_delivery(&self) -> Delivery {
+        self.resend.earlier.unwrap_or(Delivery::NotApplied)
     }
-}
-
-/// Converts `reply` to the command's type, and adds the command's keys to an error about them.
-pub(super) fn parse_reply<C: Command>(
-    endpoint: &Endpoint,
-    command: &C,
-    reply: Result<Value, Failure>,
-) -> Result<C::Reply, Failure> {
-    match reply {
-        Ok(value) => redis::from_redis_value(value)
-            .map_err(|_| Failure::malformed(&endpoint.address(), "a script")),
-        Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {
-            command.on_key_conflict().ok_or_else(|| {
-                let address = endpoint.address();
-                let keys = command.keys();
-                let message = format!(
-                    "key {:?} or {:?} on {address} holds other data",
-                    keys.lock, keys.record
-                );
-                Failure::not_applied(Error::new(ErrorKind::KeyConflict, message).on_node(&address))
-            })
-        }
-        Err(mut failure) if failure.error.key_problem() == Some(KeyProblem::Denied) => {
-            let patterns = command.invocation().key_patterns(command.keys()).join(" ");
-            let suffix = format!("; the user needs the key patterns {patterns}");
-            failure.error = failure.error.with_suffix(&suffix);
-            Err(failure)
-        }
-        Err(failure) => Err(failure),
-    }
-}
-
-/// Interprets the result of a retry, given the delivery of the `earlier` attempts.
-///
-/// A retry can find the effect of its own first attempt:
-///
-/// 1. A release deletes the lock, and the connection breaks before the reply arrives.
-/// 2. The retry finds no lock, and replies that it is not held.
-///
-/// Passing that on would report a lost lease to a caller that held it to the end. The lease may
-/// also really have been lost, so the outcome is indeterminate.
-pub(crate) fn resolve_retry<C: Command>(
-    endpoint: &Endpoint,
-    command: &C,
-    earlier: Delivery,
-    result: Result<C::Reply, Failure>,
-) -> Result<C::Reply, Failure> {
-    let reply = result.map_err(|failure| failure.after(earlier))?;
-    if earlier == Delivery::NotApplied || !command.is_ambiguous_after_retry(&reply) {
-        return Ok(reply);
-    }
-    let address = endpoint.address();
-    let message = format!(
-        "connection to {address} broke, and the retry found the lease or value gone; it was \
-         either removed by the first attempt or already lost"
-    );
-    Err(Failure::maybe_applied(
-        Error::new(ErrorKind::Indeterminate, message).on_node(&address),
-    ))
 }

@@ -1,18 +1,16 @@
-//! Takes one command to its primary and judges the reply, whether it is alone or in a pipeline.
+//! Takes one command to its primary and confirms the reply, whether it is alone or in a pipeline.
 
 use std::ops::ControlFlow;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Primaries;
-use super::failover::Judge;
 use super::route::{Route, Routing};
 use crate::backend::budget::Budget;
-use crate::backend::failure::Failure;
-use crate::backend::node::{InFlight, Shortfall, resolve_retry};
+use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::{Hold, InFlight, resolve_retry};
 use crate::backend::pipeline::Pipeline;
 use crate::error::Delivery;
 use crate::protocol::Command;
-use crate::timing::MAX_REPLICA_HOLD;
 
 /// How far a command has come.
 pub(super) enum Progress<'a, R> {
@@ -66,23 +64,20 @@ impl Primaries {
         progress: Progress<'_, C::Reply>,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        // Short timeouts say how soon the server answers, which must not make a verdict too late.
-        let give_up_at = budget.deadline().max(Instant::now() + MAX_REPLICA_HOLD);
-        let hold = |shortfall: Shortfall| shortfall.wait(give_up_at);
-        match self.collect(command, progress, budget, hold) {
+        match self.collect(command, progress, budget, &budget) {
             ControlFlow::Break(result) => result,
-            ControlFlow::Continue(earlier) => self.send(command, earlier, budget, hold),
+            ControlFlow::Continue(earlier) => self.send(command, earlier, budget, &budget),
         }
     }
 
-    /// Returns the result of what a pipeline has sent, and leaves a shortfall of replicas to `hold`.
-    /// If `command` has yet to reach its primary, this returns the delivery so far instead.
+    /// Returns the result of what a pipeline has sent. If `command` has yet to reach its primary,
+    /// this returns the delivery so far instead.
     pub(super) fn collect<C: Command>(
         &self,
         command: &C,
         progress: Progress<'_, C::Reply>,
         budget: Budget,
-        hold: impl FnOnce(Shortfall) -> Result<(), Failure>,
+        hold: &dyn Hold,
     ) -> ControlFlow<Result<C::Reply, Failure>, Delivery> {
         let (route, begun) = match progress {
             Progress::Unsent(earlier) => return ControlFlow::Continue(earlier),
@@ -90,13 +85,14 @@ impl Primaries {
             Progress::Failed(failure) => return ControlFlow::Break(Err(failure)),
         };
         let node = route.node();
-        let judge = Judge::new(self, node);
-        let result = begun
-            .and_then(|begun| begun.wait(&node.endpoint, budget))
-            .and_then(|reply| judge.accept_command(command, reply, hold));
+        let reply = begun.and_then(|begun| begun.wait(&node.endpoint, budget));
+        let result = reply.and_then(|reply| reply.confirm(command, &node.replicas, hold));
         let should_resend = route.record(result.as_ref().err());
         match result {
-            Err(failure) if should_resend => ControlFlow::Continue(failure.delivery),
+            // After a timeout, too little time is left for the rest of the pipeline.
+            Err(failure) if should_resend && failure.cause != Cause::TimedOut => {
+                ControlFlow::Continue(failure.delivery)
+            }
             result => ControlFlow::Break(result),
         }
     }
@@ -107,21 +103,17 @@ impl Primaries {
         command: &C,
         mut earlier: Delivery,
         budget: Budget,
-        mut hold: impl FnMut(Shortfall) -> Result<(), Failure>,
+        hold: &dyn Hold,
     ) -> Result<C::Reply, Failure> {
         let routing = Routing::of(command, Duration::ZERO);
         let route = self.route(&command.keys().lock, routing, budget);
         let route = route.map_err(|failure| failure.after(earlier))?;
         route.follow(budget, |node, addressing| {
-            let judge = Judge::new(self, node);
-            let reply = node.execute(addressing, command, &judge, budget);
-            let result = reply.and_then(|reply| judge.accept_command(command, reply, &mut hold));
-            let result = resolve_retry(&node.endpoint, command, earlier, result);
-            if let Err(failure) = &result {
-                // The next attempt has to know whether this one may have been applied.
-                earlier = failure.delivery;
-            }
-            result
+            let reply = node.execute(addressing, command, budget);
+            let result = reply.and_then(|reply| reply.confirm(command, &node.replicas, hold));
+            // The next attempt has to know whether this one may have been applied.
+            resolve_retry(&node.endpoint, command, earlier, result)
+                .inspect_err(|failure| earlier = failure.delivery)
         })
     }
 }

@@ -4,8 +4,8 @@
 //!
 //! 1. Find its `route`. `sentinel` asks the sentinels, and `cluster` looks up the key's hash slot.
 //! 2. Send the request to that [`Node`]. For a command, `delivery` does all three steps.
-//! 3. Have a [`Judge`] check that the reply did not come from a primary that has been replaced, and
-//!    that its replicas have what the caller relies on.
+//! 3. Confirm the reply, which checks that it did not come from a primary that has been replaced,
+//!    and that its replicas have what the caller relies on.
 //!
 //! While a cluster *migrates* a slot, a lock's keys can be split between two nodes, and Redis then
 //! rejects a script that uses them all. Renewals and releases of exclusive locks fall back to
@@ -14,7 +14,6 @@
 mod acquirer;
 mod cluster;
 mod delivery;
-mod failover;
 mod route;
 mod sentinel;
 
@@ -24,18 +23,17 @@ use std::time::{Duration, Instant};
 pub(super) use self::acquirer::PrimaryAcquirer;
 pub(crate) use self::cluster::Cluster;
 use self::delivery::Progress;
-use self::failover::Judge;
 use self::route::Routing;
 pub(crate) use self::sentinel::Sentinel;
 use super::background::CleanupTarget;
 use super::budget::Budget;
 use super::failure::{Cause, Failure};
 use super::follow_up::Hazard;
-use super::node::{Authority, Commit, Node, RoundTrips};
+#[cfg(feature = "serde")]
+use super::node::Get;
+use super::node::{Commit, Node, RoundTrips};
 use super::pipeline::{PendingReply, Pipeline};
 use super::store::{LockStore, TopologyKind};
-#[cfg(feature = "serde")]
-use crate::error::Delivery;
 use crate::error::Result;
 use crate::protocol::{
     Cleanup, Command, ForceUnlock, GateState, Inspect, Keys, Ownership, PrimaryCheck, Release,
@@ -76,21 +74,10 @@ impl Primaries {
         round_trips: RoundTrips<'_>,
         budget: Budget,
     ) -> Result<Commit, Failure> {
-        let keys = transaction.keys();
-        let route = self.route(&keys.lock, Routing::DEFAULT, budget)?;
+        let route = self.route(&transaction.keys().lock, Routing::DEFAULT, budget)?;
         route.follow(budget, |node, _| {
-            let judge = Judge::new(self, node);
-            let reply = node.transact(transaction, round_trips, &judge, budget)?;
-            let is_write = matches!(reply.value, Commit::Committed(_)) && !transaction.is_read();
-            if is_write && let Some(shortfall) = judge.shortfall(&reply, keys, true)? {
-                round_trips.await_verdict(&shortfall)?;
-            }
-            match reply.value {
-                Commit::Committed(_) | Commit::Unreplicated(_) => judge.accept_durable(reply),
-                // Nothing was written, so a failover has nothing to lose. `Node::transact` has
-                // already passed the reply to its ownership check through `judge`.
-                Commit::Aborted | Commit::NotHeld(_) => Ok(reply.value),
-            }
+            let reply = node.transact(transaction, round_trips, budget)?;
+            reply.confirm(transaction, &node.replicas, &round_trips)
         })
     }
 
@@ -99,9 +86,8 @@ impl Primaries {
     pub(super) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
         let route = self.route(key, Routing::DEFAULT, budget)?;
         route.follow(budget, |node, addressing| {
-            let judge = Judge::new(self, node);
-            let result = judge.accept(node.get(addressing, key, budget)?);
-            result.map_err(|failure| failure.with_delivery(Delivery::NotApplied))
+            let reply = node.get(addressing, key, budget)?;
+            reply.confirm(&Get, &node.replicas, &budget)
         })
     }
 
@@ -154,15 +140,6 @@ impl Primaries {
             Self::Standalone(node) => Some(node.clone()),
             Self::Sentinel(sentinel) => Some(sentinel.primary.clone()),
             Self::Cluster(cluster) => cluster.cached_primary(Keys::slot_of(&keys.lock)),
-        }
-    }
-
-    /// Returns whom to ask about a failover, if this client would follow one.
-    fn authority(&self) -> Option<Arc<dyn Authority>> {
-        match self {
-            Self::Standalone(_) => None,
-            Self::Sentinel(sentinel) => Some(sentinel.clone()),
-            Self::Cluster(cluster) => Some(cluster.clone()),
         }
     }
 
@@ -271,7 +248,11 @@ impl LockStore for Primaries {
     /// been replaced by a replica that still stores the lease.
     fn release_hazard(&self, keys: &Keys) -> Hazard {
         if let Some(node) = self.cached_primary(keys)
-            && Judge::new(self, &node).suspect_until().is_some()
+            && node
+                .replicas
+                .primacy
+                .suspect_until(Instant::now())
+                .is_some()
         {
             Hazard::Failover
         } else {

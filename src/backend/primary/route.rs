@@ -1,12 +1,13 @@
 //! Finds the primary of a key, and follows it through redirects and failovers.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::cluster::Destination;
 use super::{Cluster, Primaries, Sentinel};
 use crate::backend::budget::Budget;
-use crate::backend::failure::{Cause, Failure};
+use crate::backend::failure::Failure;
 use crate::backend::node::{Addressing, Node};
 use crate::error::Delivery;
 use crate::protocol::{Command, Keys, PrimaryCheck};
@@ -84,7 +85,7 @@ impl Primaries {
 }
 
 impl Route<'_> {
-    /// Returns the node that [`follow`](Self::follow) begins with.
+    /// Returns the node that gets the next attempt.
     pub(super) fn node(&self) -> &Node {
         match &self.target {
             Target::Standalone(node) => node,
@@ -93,39 +94,53 @@ impl Route<'_> {
         }
     }
 
-    /// Records the `failure`, if any, of a request that a pipeline has sent to
-    /// [`node`](Self::node). Returns whether to look for the primary again, and resend it.
+    /// Records the `failure`, if any, of a request to [`node`](Self::node). Returns whether to look
+    /// for the primary again, and resend the request.
     pub(super) fn record(&self, failure: Option<&Failure>) -> bool {
         let may_have_moved = match &self.target {
             Target::Standalone(_) => false,
             Target::Sentinel(sentinel) => sentinel.record(failure),
             Target::Cluster(cluster, destination) => cluster.record(destination, failure),
         };
-        // After a timeout, too little time is left.
-        let may_resend = |failure: &Failure| {
-            failure.cause != Cause::TimedOut && self.routing.may_resend(failure)
-        };
-        may_have_moved && failure.is_some_and(may_resend)
+        may_have_moved && failure.is_some_and(|failure| self.routing.may_resend(failure))
     }
 
-    /// Calls `request` with the primary. After a failover or a redirect, it may call `request`
-    /// again with the new primary.
+    /// Calls `request` with the primary, again after each redirect, and once more after a failover.
     pub(super) fn follow<T>(
-        self,
+        mut self,
         budget: Budget,
         mut request: impl FnMut(&Node, Addressing) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let routing = self.routing;
-        match self.target {
-            Target::Standalone(node) => request(node, Addressing::Plain),
-            Target::Sentinel(sentinel) => {
-                let request = |node: &Node| request(node, Addressing::Plain);
-                let withdrawn = routing.withdrawn.as_deref();
-                sentinel.on_primary(routing.check, budget, withdrawn, request)
+        let mut may_fail_over = true;
+        loop {
+            let addressing = match &self.target {
+                Target::Cluster(_, destination) => destination.addressing,
+                _ => Addressing::Plain,
+            };
+            let result = request(self.node(), addressing);
+            if !self.record(result.as_ref().err()) {
+                return result;
             }
-            Target::Cluster(cluster, destination) => {
-                let may_resend = |failure: &Failure| routing.may_resend(failure);
-                cluster.on_slot(destination, budget, may_resend, request)
+            let failure = match result {
+                Err(failure) if failure.is_redirect() || mem::take(&mut may_fail_over) => failure,
+                result => return result,
+            };
+            match &mut self.target {
+                Target::Standalone(_) => {}
+                Target::Sentinel(sentinel) => {
+                    let Routing {
+                        check, withdrawn, ..
+                    } = &self.routing;
+                    sentinel.check_unless_withdrawn(
+                        *check,
+                        Duration::ZERO,
+                        budget,
+                        withdrawn.as_deref(),
+                    )?;
+                }
+                Target::Cluster(cluster, destination) => {
+                    cluster.reroute(destination, failure, budget)?
+                }
             }
         }
     }

@@ -33,7 +33,7 @@ use crate::backend::budget::{Budget, Timeouts};
 use crate::backend::config::NodeConfig;
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::follow_up::{FollowUp, Hazard, Origin, follow_up};
-use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node};
+use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node, Reply};
 use crate::backend::pipeline::{PendingReply, Pipeline};
 use crate::error::Delivery;
 use crate::protocol::{
@@ -298,7 +298,6 @@ impl Voter {
         let voter = self.clone();
         let unfinished = self.unfinished.add();
         self.node.requests.submit(command, budget, move |result| {
-            let result = result.map(|reply| reply.value);
             voter.record_result(&result);
             on_vote(result);
             drop(unfinished);
@@ -401,7 +400,6 @@ impl Voter {
         let voter = self.clone();
         let owner = renew.owner;
         self.node.renewals.submit(renew, budget, move |result| {
-            let result = result.map(|reply| reply.value);
             if let Ok(ownership) = &result
                 && let Some(state) = voter.owners.lock().get_mut(&owner.without_attempt())
             {
@@ -470,7 +468,11 @@ impl Voter {
         if let Some(connection) = connection.open(budget) {
             match connection.claim(&request, &request.wake_key(), is_queued, budget) {
                 Err(failure) if failure.delivery == Delivery::NotApplied => {}
-                result => return on_vote(result.map(|reply| reply.value)),
+                result => {
+                    let confirm =
+                        |reply: Reply<_>| reply.confirm(&request, &self.node.replicas, &budget);
+                    return on_vote(result.and_then(confirm));
+                }
             }
         }
         self.submit(request, budget, on_vote);
@@ -633,8 +635,13 @@ impl CleanupTarget for Node {
         pipeline: &mut Pipeline,
     ) -> PendingReply<'_, Ownership> {
         let command = RemoveVote(cleanup.clone());
-        let in_flight = self.requests.begin(command, budget, &mut pipeline.outbox);
-        Box::new(|budget| Ok(in_flight.wait(&self.endpoint, budget)?.value))
+        let in_flight = self
+            .requests
+            .begin(command.clone(), budget, &mut pipeline.outbox);
+        Box::new(move |budget| {
+            let reply = in_flight.wait(&self.endpoint, budget)?;
+            reply.confirm(&command, &self.replicas, &budget)
+        })
     }
 
     /// Even if a cleanup has removed a vote, another attempt may still be on its way, as described

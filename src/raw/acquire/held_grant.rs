@@ -4,49 +4,69 @@
 //! seconds. The waiter renews the lease meanwhile, because it may be shorter than that, and once more
 //! at the end, so that the caller gets all of it.
 
+use std::cell::Cell;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::call::Call;
-use crate::backend::{Failure, Shortfall};
+use crate::backend::{Failure, Hold};
 use crate::error::Delivery;
 use crate::protocol::{Ownership, Renew};
 use crate::raw::client::ClientInner;
 use crate::timing::MAX_REPLICA_LAG;
 use crate::util::clock::BootTime;
+use crate::util::signal::Signal;
 
+/// How one attempt waits if its grant is held.
 pub(super) struct HeldGrant<'a> {
-    pub(super) client: &'a ClientInner,
-    pub(super) call: &'a Call,
-    pub(super) renew: Renew,
-    pub(super) give_up_at: Option<Instant>,
+    client: &'a ClientInner,
+    call: &'a Call,
+    renew: Renew,
+    give_up_at: Option<Instant>,
+    /// When the attempt or the latest renewal was sent.
+    leased_at: Cell<BootTime>,
+    /// When the hold began, if it has.
+    held_since: Cell<Option<Instant>>,
 }
 
-impl HeldGrant<'_> {
-    /// Returns when the last renewal was sent, if the verdict took long enough to need one. After a
-    /// failure, the grant needs a rollback.
-    pub(super) fn await_verdict(&self, shortfall: &Shortfall) -> Result<Option<BootTime>, Failure> {
-        let ended = shortfall.ended();
-        let interval = MAX_REPLICA_LAG.min(self.renew.ttl / 3);
-        let mut renewed_at = None;
-        loop {
-            let renew_at = Instant::now() + interval;
-            let until = self.give_up_at.map_or(renew_at, |at| at.min(renew_at));
-            self.call.recv(&ended.receiver, Some(until))?;
-            if ended.is_sent() || until < renew_at {
-                break;
-            }
-            renewed_at = Some(self.renew()?);
+impl<'a> HeldGrant<'a> {
+    /// `renew` would renew the lease of an attempt that was sent at `sent_at`.
+    pub(super) fn new(
+        client: &'a ClientInner,
+        call: &'a Call,
+        renew: Renew,
+        sent_at: BootTime,
+        give_up_at: Option<Instant>,
+    ) -> Self {
+        Self {
+            client,
+            call,
+            renew,
+            give_up_at,
+            leased_at: Cell::new(sent_at),
+            held_since: Cell::new(None),
         }
-        shortfall.verdict()?;
-        if renewed_at.is_some() {
-            renewed_at = Some(self.renew()?);
-        }
-        Ok(renewed_at)
     }
 
-    /// Renews the lease as a watchdog would, and returns when the request was sent.
-    fn renew(&self) -> Result<BootTime, Failure> {
+    pub(super) fn was_held(&self) -> bool {
+        self.held_since.get().is_some()
+    }
+
+    /// Returns when the lease of a confirmed grant begins. After a failure, it needs a rollback.
+    pub(super) fn finish(&self) -> Result<BootTime, Failure> {
+        let long_hold = MAX_REPLICA_LAG.min(self.renew.ttl / 3);
+        if self
+            .held_since
+            .get()
+            .is_some_and(|since| since.elapsed() >= long_hold)
+        {
+            self.renew()?;
+        }
+        Ok(self.leased_at.get())
+    }
+
+    /// Renews the lease as a watchdog would.
+    fn renew(&self) -> Result<(), Failure> {
         let backend = &self.client.backend;
         let renew = Renew {
             withdrawn: Some(Arc::default()),
@@ -55,10 +75,36 @@ impl HeldGrant<'_> {
         let sent_at = self.client.context.clock.now();
         let send = |budget| backend.store().renew(&renew, budget);
         let failure = match self.call.request(backend.budget(), send) {
-            Ok(Ownership::Held) => return Ok(sent_at),
+            Ok(Ownership::Held) => {
+                self.leased_at.set(sent_at);
+                return Ok(());
+            }
             Ok(Ownership::NotHeld) => Failure::unreplicated_grant_is_gone(),
             Err(failure) => failure,
         };
         Err(failure.with_delivery(Delivery::MaybeApplied))
+    }
+}
+
+impl Hold for HeldGrant<'_> {
+    fn time_left(&self, _: Duration) -> Duration {
+        let left = |at: Instant| at.saturating_duration_since(Instant::now());
+        self.give_up_at.map_or(Duration::MAX, left)
+    }
+
+    fn cancellations(&self) -> &[Arc<Signal>] {
+        &self.call.cancellations
+    }
+
+    fn keep_alive(&self) -> Result<Duration, Failure> {
+        self.held_since
+            .set(self.held_since.get().or(Some(Instant::now())));
+        let interval = self.renew.ttl / 3;
+        let age = self.client.context.clock.now().since(self.leased_at.get());
+        if age < interval {
+            return Ok(interval - age);
+        }
+        self.renew()?;
+        Ok(interval)
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::deadline::Deadline;
-use crate::timing::POLL_INTERVAL;
+use crate::timing::{Backoff, POLL_INTERVAL};
 
 /// The initial backoff after a failure, which doubles up to [`POLL_INTERVAL`].
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
@@ -38,7 +38,7 @@ pub(super) enum Action {
 #[derive(Clone, Debug)]
 pub(super) struct WaitState {
     deadline: Deadline,
-    backoff: Duration,
+    backoff: Backoff,
     /// The first disconnect may just be a stale connection, so even `try_lock` tries again.
     has_reconnected: bool,
 }
@@ -47,7 +47,7 @@ impl WaitState {
     pub(super) fn new(deadline: Deadline) -> Self {
         Self {
             deadline,
-            backoff: MIN_BACKOFF,
+            backoff: Backoff::new(MIN_BACKOFF, POLL_INTERVAL),
             has_reconnected: false,
         }
     }
@@ -73,8 +73,7 @@ impl WaitState {
             *self = Self::new(self.deadline);
             return Action::Pause(self.cap_at_deadline(POLL_INTERVAL, now));
         }
-        let pause = self.cap_at_deadline(self.backoff, now);
-        self.backoff = (2 * self.backoff).min(POLL_INTERVAL);
+        let pause = self.backoff.next_pause(now, self.deadline.at);
         if setback == Setback::Rejected {
             Action::Pause(pause)
         } else {

@@ -12,7 +12,7 @@ use super::verdict::interpret;
 use crate::backend::{Backend, Failure, Hazard};
 use crate::error::{Delivery, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Outcome, Ownership};
-use crate::timing::{MAX_CONFIRM_TIME, RETRY_DELAY};
+use crate::timing::{Backoff, MAX_CONFIRM_TIME, RETRY_DELAY};
 
 impl RawGuard {
     /// Releases the lock of a job, and fails unless the server has recorded the `outcome`.
@@ -64,6 +64,8 @@ fn send_until(
     give_up_at: Instant,
 ) -> Result<Ownership, Failure> {
     let mut delivery = Delivery::NotApplied;
+    // These pauses do not grow, so that the outcome arrives before another host's next attempt.
+    let mut backoff = Backoff::new(RETRY_DELAY, RETRY_DELAY);
     loop {
         let failure = match backend.store().clean_up(command, backend.budget()) {
             Ok(ownership) => return Ok(ownership),
@@ -73,11 +75,11 @@ fn send_until(
         // recognizes the duplicate and confirms it.
         let may_succeed =
             failure.is_transient() || failure.error.kind() == ErrorKind::Indeterminate;
-        let left = give_up_at.saturating_duration_since(Instant::now());
-        if !may_succeed || left.is_zero() {
+        let pause = backoff.next_pause(Instant::now(), Some(give_up_at));
+        if !may_succeed || pause.is_zero() {
             return Err(failure);
         }
         delivery = failure.delivery;
-        thread::sleep(RETRY_DELAY.min(left));
+        thread::sleep(pause);
     }
 }

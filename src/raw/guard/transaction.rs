@@ -9,7 +9,7 @@ use crate::backend::{Commit, Failure, RoundTrips};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Fence, Transaction};
 use crate::raw::lease::{Lease, LeaseState};
-use crate::timing::{POLL_INTERVAL, RETRY_DELAY};
+use crate::timing::{Backoff, POLL_INTERVAL, RETRY_DELAY};
 use crate::util::signal::Signal;
 
 /// Commits `pipeline` only if all `leases` are still held. There must be at least one.
@@ -37,7 +37,7 @@ fn commit<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T
     let backend = first.backend()?;
     let max_outage = first.policy().max_outage();
     let give_up_at = Instant::now() + max_outage;
-    let mut backoff = RETRY_DELAY;
+    let mut backoff = Backoff::new(RETRY_DELAY, POLL_INTERVAL);
     let mut last_error: Option<Error> = None;
     loop {
         leases.iter().try_for_each(|lease| lease.check_promptly())?;
@@ -82,8 +82,8 @@ fn commit<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T
         if !failure.is_transient() {
             return Err(failure.error);
         }
-        pause(first, give_up_at.min(Instant::now() + backoff))?;
-        backoff = POLL_INTERVAL.min(2 * backoff);
+        let now = Instant::now();
+        pause(first, now + backoff.next_pause(now, Some(give_up_at)))?;
         last_error = Some(failure.error);
     }
 }

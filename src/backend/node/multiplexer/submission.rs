@@ -3,15 +3,15 @@
 //! A multiplexer mixes commands with different reply types. A [`Submission`] therefore copies what
 //! the driver needs to know about its command, and keeps the typed part in a closure.
 
+use std::borrow::{Borrow, BorrowMut};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use redis::Value;
-
-use crate::backend::budget::Budget;
-use crate::backend::connection::{Acks, Endpoint, Reply};
+use crate::backend::connection::Endpoint;
 use crate::backend::failure::{Cause, Failure};
+use crate::backend::node::confirmation::Reply;
 use crate::backend::node::request::Request;
+use crate::backend::node::script;
 use crate::error::Delivery;
 use crate::protocol::{Command, Lane, Owner};
 use crate::util::signal::Signal;
@@ -45,73 +45,69 @@ impl Fate {
 pub(super) struct Submission {
     pub(super) request: Request,
     pub(super) fate: Fate,
-    /// When the request was last written, or else when it was submitted.
-    pub(super) since: Instant,
     pub(super) lane: Lane,
     owner: Option<Owner>,
     withdrawn: Option<Arc<Signal>>,
     on_reply: OnReply,
 }
 
-type OnReply = Box<dyn FnOnce(&Request, &Endpoint, Result<Value, Failure>) -> Finished + Send>;
+/// Reports the result, and returns whether the reply had the right shape.
+type OnReply = Box<dyn FnOnce(Request, &Endpoint) -> bool + Send>;
 
-/// Takes the result of a `WAIT`, and reports a reply that counts only if that has succeeded.
-pub(super) type OnReplicated = Box<dyn FnOnce(Result<Option<Acks>, Failure>) + Send>;
+impl Borrow<Request> for Submission {
+    fn borrow(&self) -> &Request {
+        &self.request
+    }
+}
 
-/// What is left to do after a submission has been given its reply.
-pub(super) enum Finished {
-    Reported,
-    /// The caller has been told that the reply had the wrong shape.
-    Malformed,
-    Unreplicated(OnReplicated),
+impl BorrowMut<Request> for Submission {
+    fn borrow_mut(&mut self) -> &mut Request {
+        &mut self.request
+    }
 }
 
 impl Submission {
     pub(super) fn new<C: Command>(
         command: C,
+        request: Request,
         lane: Lane,
-        budget: Budget,
-        report: impl FnOnce(Result<Reply<C::Reply>, Failure>) + Send + 'static,
+        report: impl FnOnce(&C, Result<Reply<C::Reply>, Failure>) + Send + 'static,
     ) -> Self {
         Self {
-            request: Request::new(&command, budget),
+            request,
             // A cleanup is written even if its caller gives up.
             fate: if lane == Lane::Cleanups {
                 Fate::sent()
             } else {
                 Fate::default()
             },
-            since: Instant::now(),
             lane,
             owner: command.owner().map(Owner::without_attempt),
             withdrawn: command.withdrawn(),
-            on_reply: Box::new(move |request, endpoint, reply| {
-                match request.conclude(endpoint, &command, reply) {
-                    Ok(reply) if command.replication().is_needed_for(&reply.value) => {
-                        Finished::Unreplicated(Box::new(move |waited| {
-                            report(waited.map(|acks| Reply { acks, ..reply }));
-                        }))
-                    }
-                    Err(failure) if failure.cause == Cause::Malformed => {
-                        report(Err(failure));
-                        Finished::Malformed
-                    }
-                    result => {
-                        report(result);
-                        Finished::Reported
-                    }
-                }
+            on_reply: Box::new(move |request, endpoint| {
+                let result = script::conclude(endpoint, &command, request);
+                let is_malformed =
+                    matches!(&result, Err(failure) if failure.cause == Cause::Malformed);
+                report(&command, result);
+                !is_malformed
             }),
         }
     }
 
-    pub(super) fn finish(self, endpoint: &Endpoint, reply: Result<Value, Failure>) -> Finished {
-        (self.on_reply)(&self.request, endpoint, reply)
+    /// Reports the result of the latest attempt. Returns `false` if its reply had the wrong shape.
+    pub(super) fn finish(self, endpoint: &Endpoint) -> bool {
+        (self.on_reply)(self.request, endpoint)
     }
 
     /// Fails a request that is not going to be written.
+    pub(super) fn fail(mut self, endpoint: &Endpoint, failure: Failure) {
+        self.request.fail(failure);
+        self.finish(endpoint);
+    }
+
+    /// Like [`fail`](Self::fail), for one that nobody needs any longer.
     pub(super) fn discard(self, endpoint: &Endpoint) {
-        self.finish(endpoint, Err(endpoint.timed_out(Delivery::NotApplied)));
+        self.fail(endpoint, endpoint.timed_out(Delivery::NotApplied));
     }
 
     /// Whether the request is still worth writing. A cleanup always is.

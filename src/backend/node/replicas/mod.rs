@@ -12,6 +12,7 @@
 //! A brief `WAIT` follows the write. If too few replicas acknowledge, that is a *shortfall*, and the
 //! reply is held until the `prober` has found out whether a replica is at fault or has been promoted.
 
+mod inquiry;
 mod prober;
 mod tally;
 
@@ -22,17 +23,23 @@ use parking_lot::{Mutex, MutexGuard};
 use redis::{InfoDict, Value};
 
 use self::prober::Prober;
-pub(crate) use self::prober::{Authority, Shortfall};
 use self::tally::Tally;
+use super::direct;
 use super::optional::query_if_allowed;
 use super::pool::{Pool, Pooled};
-use super::replication::{ReplicaWait, encode_wait};
+use super::primacy::Primacy;
+use super::replica_wait::{Acks, ReplicaWait};
+use super::request::Request;
 use crate::backend::budget::Budget;
-use crate::backend::connection::{Acks, Capability, Connection, Term};
+use crate::backend::connection::{Capability, Connection, Term};
 use crate::backend::failure::Failure;
-use crate::error::{Delivery, ErrorKind};
-use crate::protocol::Keys;
-use crate::timing::{MAX_IDLE, MAX_REPLICA_LAG, MIN_TIMEOUT, SUSPENSION};
+use crate::error::Delivery;
+use crate::protocol::{Keys, Scope};
+use crate::timing::{MAX_IDLE, MAX_REPLICA_LAG, SUSPENSION};
+
+/// How long a `WAIT` for optional replicas blocks its connection. It is brief for the sake of the
+/// requests behind it, and a slower replica gets the rest of its time from the prober.
+const OPTIONAL_WAIT: Duration = Duration::from_millis(250);
 
 /// How long the primary's list of replicas is good for. A connection that has been idle for this
 /// long needs a `PING` otherwise, so asking costs an occasional caller no round trip.
@@ -40,6 +47,7 @@ const SURVEY_INTERVAL: Duration = MAX_IDLE;
 
 /// The replicas of one primary.
 pub(crate) struct Replicas {
+    pub(crate) primacy: Primacy,
     /// The prober's connection.
     pool: Pool,
     prober: Prober,
@@ -82,6 +90,10 @@ impl Replicas {
     /// `pool` must have one connection.
     pub(super) fn new(pool: Pool) -> Arc<Self> {
         Arc::new(Self {
+            primacy: Primacy {
+                endpoint: pool.endpoint().clone(),
+                config: pool.config.clone(),
+            },
             pool,
             prober: Prober::new(),
             announced: Mutex::default(),
@@ -110,6 +122,9 @@ impl Replicas {
 
     /// Returns how many replicas a write in `term` waits for, or `None` if that is not known.
     pub(crate) fn expected(&self, term: Term) -> Option<u32> {
+        if !self.pool.config.awaits_all_replicas {
+            return Some(0);
+        }
         let state = self.state(term)?;
         state.survey_due_at?;
         let count = state.tally.expected();
@@ -120,15 +135,40 @@ impl Replicas {
         }
     }
 
-    /// Returns the `WAIT` to send behind a write in `term`, whose reply may take `timeout`.
-    pub(super) fn wait(&self, term: Term, timeout: Duration) -> Option<ReplicaWait> {
-        let expected = self.expected(term).unwrap_or(0);
-        ReplicaWait::for_all(&self.pool.config, expected, timeout)
+    /// Whether a grant would wait for any replica now.
+    pub(super) fn are_awaited(&self) -> bool {
+        self.pool.config.min_replicas > 0 || self.expected(self.pool.endpoint().term()) > Some(0)
+    }
+
+    /// Returns the `WAIT` for `scope` to send behind a write in `term`, whose reply may take
+    /// `timeout`.
+    pub(super) fn wait(&self, scope: Scope, term: Term, timeout: Duration) -> Option<ReplicaWait> {
+        let config = &self.pool.config;
+        let required = config.min_replicas;
+        let wanted = match scope {
+            Scope::None => 0,
+            Scope::Minimum => required,
+            Scope::All => required.max(self.expected(term).unwrap_or(0)),
+        };
+        // The server should give up before the client does, because a timeout closes the socket.
+        let mut duration = timeout - timeout.min(config.timeouts.io) / 2;
+        if required == 0 {
+            duration = duration.min(OPTIONAL_WAIT);
+        }
+        (wanted > 0).then(|| ReplicaWait {
+            endpoint: self.pool.endpoint().clone(),
+            wanted,
+            required,
+            duration,
+        })
     }
 
     /// Brings the number up to date before a write. If that takes a question to the primary, it is
     /// asked on a connection from `pool`.
     pub(super) fn survey(&self, pool: &Pool, budget: Budget) -> Result<(), Failure> {
+        if !pool.config.awaits_all_replicas {
+            return Ok(());
+        }
         let term = pool.endpoint().term();
         self.count_listed(term);
         let pooled = if self.expected(term).is_none() {
@@ -164,49 +204,57 @@ impl Replicas {
             Some(false) if count > 0 => return Ok(ReplicaTiming::CannotWait),
             _ => return Ok(ReplicaTiming::Unknown),
         }
-        let probe = self.probe(connection, &keys.probe(), count, budget)?;
-        Ok(match probe {
-            Some(acks) if acks.count >= count => {
-                let health = &pool.endpoint().health;
-                // Unlike one behind a write, this `WAIT` has taken a round trip of its own.
-                let delay = acks.written_at.elapsed().saturating_sub(health.latency());
-                health.record_replica_wait(delay);
-                ReplicaTiming::Acknowledged(delay)
-            }
-            _ => ReplicaTiming::Unknown,
-        })
+        let acks = self.probe(connection, &keys.probe(), count, budget)?;
+        if acks.count < count {
+            return Ok(ReplicaTiming::Unknown);
+        }
+        Ok(ReplicaTiming::Acknowledged(acks.written_at.elapsed()))
+    }
+
+    /// Returns how long a write next to `keys` waits for replicas, by the latest measurement.
+    pub(super) fn delay(&self, pool: &Pool, keys: &Keys, budget: Budget) -> Duration {
+        let health = &pool.endpoint().health;
+        if health.replica_wait().is_none() && pool.config.awaits_all_replicas {
+            // This client has not written yet. Without a result, the time is merely too short.
+            let _ = self.time(
+                pool,
+                keys,
+                budget.capped_at(Instant::now() + 2 * OPTIONAL_WAIT),
+            );
+        }
+        health
+            .replica_wait()
+            .filter(|_| self.are_awaited())
+            .unwrap_or_default()
     }
 
     /// Writes `key`, and waits until `count` replicas have it, for at most [`MAX_REPLICA_LAG`].
-    /// Returns `None` if `WAIT` is no longer allowed.
     fn probe(
         &self,
         connection: &mut Connection,
         key: &str,
         count: u32,
         budget: Budget,
-    ) -> Result<Option<Acks>, Failure> {
-        let mut write = redis::Cmd::set(key, 1);
-        write.arg("PX").arg(1);
-        connection.send(&write.get_packed_command(), budget)?;
-        let written_at = Instant::now();
-        let duration = MAX_REPLICA_LAG.min(budget.remaining() / 2);
-        let wait = encode_wait(count, duration.max(MIN_TIMEOUT));
-        match connection.send_slow(&wait, budget.remaining()) {
-            Ok(Value::Int(count)) => Ok(Some(Acks {
-                count: count.try_into().unwrap_or(0),
-                written_at,
-            })),
-            Ok(_) => {
-                connection.close();
-                Err(Failure::malformed(&connection.address(), "WAIT"))
-            }
-            Err(failure) if failure.error.kind() == ErrorKind::Unsupported => {
-                connection.record(Capability::Wait, false);
-                Ok(None)
-            }
-            Err(failure) => Err(failure),
-        }
+    ) -> Result<Acks, Failure> {
+        let mut request = Request::new(redis::pipe(), budget);
+        request.commands.set(key, 1).arg("PX").arg(1);
+        let wait = ReplicaWait {
+            endpoint: connection.endpoint().clone(),
+            wanted: count,
+            required: 0,
+            duration: MAX_REPLICA_LAG.min(budget.remaining() / 2),
+        };
+        direct::send_with(
+            connection,
+            &mut request,
+            Some(wait),
+            |connection, sent_at| match sent_at {
+                Some(_) => connection.receive(sent_at, budget),
+                None => connection.receive_slow(budget.remaining()),
+            },
+        );
+        request.take_replies()?;
+        request.acks.expect("a WAIT has followed")
     }
 
     fn count_listed(&self, term: Term) {

@@ -24,10 +24,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::Replicas;
-use crate::backend::budget::Budget;
-use crate::backend::connection::{Connection, Term};
+use super::inquiry::Inquiry;
+use crate::backend::connection::{Capability, Connection, Term};
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::pool::Pooled;
+use crate::backend::node::replica_wait::Acks;
 use crate::error::{Delivery, Error};
 use crate::protocol::Keys;
 use crate::timing::{FAILOVER_DELAY, MAX_REPLICA_LAG};
@@ -36,12 +37,6 @@ use crate::util::worker::{Inbox, Worker, recv_parked};
 
 /// How often an inquiry asks who the primary is, so that a failover ends it early.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The sentinels, or a cluster.
-pub(crate) trait Authority: Send + Sync {
-    /// Asks who the primary is. A failover that has happened by now ends the old primary's term.
-    fn refresh(&self, budget: Budget) -> Result<(), Failure>;
-}
 
 pub(super) struct Prober {
     worker: Worker<Arc<Inquiry>>,
@@ -61,59 +56,20 @@ impl Prober {
     }
 }
 
-struct Inquiry {
-    term: Term,
-    /// The key that probes write.
-    key: String,
-    authority: Weak<dyn Authority>,
-    /// When the primary had applied the first write that this inquiry is about.
-    written_at: Instant,
-    verdict: OnceLock<Result<(), Failure>>,
-    ended: Signal,
-}
-
-/// A write that counts only once an inquiry has accepted it.
-pub(crate) struct Shortfall {
-    inquiry: Arc<Inquiry>,
-    address: Arc<str>,
-}
-
-impl Shortfall {
-    /// Returns the signal that is sent when there is a verdict.
-    pub(crate) fn ended(&self) -> &Signal {
-        &self.inquiry.ended
-    }
-
-    /// Returns the verdict, or a timeout if there is none yet.
-    pub(crate) fn verdict(&self) -> Result<(), Failure> {
-        if let Some(verdict) = self.inquiry.verdict.get() {
-            return verdict.clone();
-        }
-        let message = format!("a replica of {} has not acknowledged", self.address);
-        let error = Error::unavailable(message)
-            .with_hint("try again in a few seconds; if this recurs, run doctor");
-        Err(Failure {
-            cause: Cause::Unreplicated,
-            ..Failure::maybe_applied(error.on_node(&self.address))
-        })
-    }
-
-    pub(crate) fn wait(&self, deadline: Instant) -> Result<(), Failure> {
-        Signal::wait_for_any(&[self.ended()], deadline);
-        self.verdict()
-    }
-}
-
 impl Replicas {
-    /// Has the next inquiry cover a write to `keys`, which the primary of `term` had applied by
-    /// `written_at`.
-    pub(crate) fn report_shortfall(
+    /// Returns the inquiry into a write to `keys` in `term`, unless it has all the `acks` it needs.
+    pub(in crate::backend::node) fn report(
         self: &Arc<Self>,
         term: Term,
         keys: &Keys,
-        written_at: Instant,
-        authority: Weak<dyn Authority>,
-    ) -> Result<Shortfall, Failure> {
+        acks: Acks,
+    ) -> Option<Arc<Inquiry>> {
+        if self
+            .expected(term)
+            .is_some_and(|expected| acks.count >= expected)
+        {
+            return None;
+        }
         let Prober {
             worker,
             next,
@@ -126,8 +82,8 @@ impl Replicas {
                 let inquiry = Arc::new(Inquiry {
                     term,
                     key: keys.probe(),
-                    authority,
-                    written_at,
+                    written_at: acks.written_at,
+                    address: self.pool.endpoint().address(),
                     verdict: OnceLock::new(),
                     ended: Signal::default(),
                 });
@@ -138,13 +94,11 @@ impl Replicas {
         };
         drop(next);
         let replicas = Arc::downgrade(self);
-        worker
-            .start(move |inbox| run(&replicas, &inbox))
-            .map_err(Failure::maybe_applied)?;
-        Ok(Shortfall {
-            inquiry,
-            address: self.pool.endpoint().address(),
-        })
+        if let Err(error) = worker.start(move |inbox| run(&replicas, &inbox)) {
+            let _ = inquiry.verdict.set(Err(Failure::maybe_applied(error)));
+            inquiry.ended.send();
+        }
+        Some(inquiry)
     }
 
     fn run_inquiry(&self, inquiry: &Arc<Inquiry>) {
@@ -175,9 +129,9 @@ impl Replicas {
         let connection = pooled.managed.connection()?;
         let probed_at = Instant::now();
         let acknowledged = self.probe_in_full(connection, inquiry, expected)?;
-        let Some(acknowledged) = acknowledged.filter(|&count| count < expected) else {
+        if acknowledged >= expected {
             return Ok(());
-        };
+        }
         self.rule_out_failover(
             connection,
             inquiry,
@@ -204,13 +158,13 @@ impl Replicas {
         Ok(pooled)
     }
 
-    /// Returns how many of `count` replicas acknowledge a probe, or `None` if `WAIT` is forbidden.
+    /// Returns how many of `count` replicas acknowledge a probe.
     fn probe_in_full(
         &self,
         connection: &mut Connection,
         inquiry: &Inquiry,
         count: u32,
-    ) -> Result<Option<u32>, Failure> {
+    ) -> Result<u32, Failure> {
         if connection.term() != inquiry.term {
             return Err(self.replaced());
         }
@@ -218,8 +172,7 @@ impl Replicas {
         let timeouts = self.pool.config.timeouts;
         let deadline = Instant::now() + timeouts.io + 2 * MAX_REPLICA_LAG;
         let budget = timeouts.budget_until(deadline, Duration::MAX);
-        let acks = self.probe(connection, &inquiry.key, count, budget)?;
-        Ok(acks.map(|acks| acks.count))
+        Ok(self.probe(connection, &inquiry.key, count, budget)?.count)
     }
 
     /// Succeeds if the server is still the primary at `until`, and no replica is about to be.
@@ -231,12 +184,9 @@ impl Replicas {
     ) -> Result<(), Failure> {
         let timeouts = self.pool.config.timeouts;
         loop {
-            let authority = inquiry.authority.upgrade().ok_or_else(|| self.replaced())?;
             let is_late_enough = Instant::now() >= until;
-            let refreshed = authority.refresh(timeouts.budget());
-            if self.pool.endpoint().term() != inquiry.term {
-                return Err(self.replaced());
-            }
+            let refreshed = self.primacy.refresh(timeouts.budget());
+            self.primacy.check(inquiry.term)?;
             // The sentinels keep naming a dead primary for a long time, and the failover that then
             // follows would lose the write. Using one socket throughout also rules out a restart.
             connection.check_alive(timeouts.budget())?;
@@ -271,8 +221,9 @@ impl Replicas {
         let acknowledged = self.connect().and_then(|mut pooled| {
             self.probe_in_full(pooled.managed.connection()?, inquiry, wanted)
         });
+        let can_wait = self.pool.endpoint().has(Capability::Wait) == Some(true);
         let mut state = self.state(inquiry.term)?;
-        let Ok(Some(acknowledged)) = acknowledged else {
+        let Some(acknowledged) = acknowledged.ok().filter(|_| can_wait) else {
             state.tally.stop_probing();
             return None;
         };

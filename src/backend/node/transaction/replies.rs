@@ -117,10 +117,7 @@ pub(super) fn rejection(connection: &mut Connection, keys: &Keys, error: RedisEr
         // The lock and the data may be on different nodes, so wait for the migration to finish.
         Cause::Ask(_) => {
             let error = Error::unavailable("the lock's slot is being migrated");
-            Failure {
-                cause: Cause::Migrating,
-                ..Failure::not_applied(error.with_hint(MIGRATION_HINT))
-            }
+            Failure::not_applied(error.with_hint(MIGRATION_HINT)).with_cause(Cause::Migrating)
         }
         _ => failure.with_delivery(Delivery::NotApplied),
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::backend::connection::Endpoint;
 use crate::backend::node::Node;
 use crate::timing::SUSPENSION;
 use crate::util::clock::BootTime;
@@ -53,8 +54,8 @@ impl Member {
         })
     }
 
-    pub(super) fn is(&self, node: &Node) -> bool {
-        ptr::eq(&*self.node, node)
+    pub(super) fn is(&self, endpoint: &Endpoint) -> bool {
+        ptr::eq(&*self.node.endpoint, endpoint)
     }
 
     pub(super) fn record_success(&self, sent_at: BootTime) {

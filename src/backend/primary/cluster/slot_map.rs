@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::member::Member;
 use super::report::{Address, Report};
-use crate::backend::node::{Announcement, Node};
+use crate::backend::connection::Endpoint;
+use crate::backend::node::Announcement;
 use crate::util::clock::BootTime;
 
 /// How long a map is good enough for a primary without a recent reply, unless it shows a failing
@@ -44,7 +45,7 @@ impl SlotMap {
         for (address, slots) in &report.primaries {
             if let Some(primary) = member_at(address) {
                 ranges.extend(slots.iter().map(|slots| (slots.clone(), primary.clone())));
-                primary.node.announce(Announcement {
+                primary.node.replicas.announce(Announcement {
                     count: report.replica_counts.get(address).copied().unwrap_or(0),
                     is_promoting: false,
                 });
@@ -73,8 +74,8 @@ impl SlotMap {
         slots.contains(&slot).then_some(primary)
     }
 
-    pub(super) fn has_slots(&self, node: &Node) -> bool {
-        self.primaries.iter().any(|primary| primary.is(node))
+    pub(super) fn has_slots(&self, endpoint: &Endpoint) -> bool {
+        self.primaries.iter().any(|primary| primary.is(endpoint))
     }
 
     /// Whether a call that began at `now` can rely on this map for `slot`, even if its primary has

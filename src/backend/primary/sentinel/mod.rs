@@ -14,7 +14,7 @@
 //! | `Recent` | Within [`MAX_DISCOVERY_AGE`] | Fails |
 //! | `BestEffort` | Within [`MAX_DISCOVERY_AGE`] | Goes to the last known primary |
 //!
-//! Once a request through [`Sentinel::on_primary`] has had a transient failure, no check accepts a
+//! Once a request has had a transient failure, no check accepts a
 //! discovery that began before it.
 //!
 //! Releases use `BestEffort`. After one of them has found no majority, the others skip the
@@ -25,7 +25,7 @@
 
 mod replicas;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::unbounded;
@@ -33,11 +33,12 @@ use parking_lot::Mutex;
 use redis::Value;
 
 use self::replicas::ListedReplica;
+use crate::backend::authority::Authority;
 use crate::backend::budget::Budget;
 use crate::backend::config::{AddressMapping, NodeConfig};
 use crate::backend::connection::{Endpoint, Tls, invalid_url, join_addresses, parse_voters};
 use crate::backend::failure::{Cause, Failure, Limit};
-use crate::backend::node::{Authority, Node};
+use crate::backend::node::{Node, send_all};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::PrimaryCheck;
 use crate::timing::{RETRY_DELAY, SUSPENSION};
@@ -60,7 +61,7 @@ pub(crate) struct Sentinel {
     discovering: Mutex<()>,
     /// When the last successful discovery began.
     confirmed_at: Mutex<Option<BootTime>>,
-    /// When a request through `on_primary` last had a transient failure.
+    /// When a request last had a transient failure.
     failed_at: Mutex<Option<BootTime>>,
     /// When a `BestEffort` check last gave up on the sentinels.
     gave_up_at: Mutex<Option<BootTime>>,
@@ -88,7 +89,7 @@ impl Sentinel {
         sentinels: &[String],
         tls: &Tls,
         config: &NodeConfig,
-    ) -> Result<Self> {
+    ) -> Result<Arc<Self>> {
         // If any address uses TLS, one without a scheme must not get credentials in plaintext.
         let has_tls = |url: &str| url.starts_with("rediss://") || url.starts_with("valkeys://");
         let any_has_tls = has_tls(service) || sentinels.iter().any(|url| has_tls(url));
@@ -146,8 +147,9 @@ impl Sentinel {
             worker: Worker::new("leasehold-query"),
             replicas: Arc::default(),
         };
-        Ok(Self {
-            primary: Arc::new(Node::new(primary.undiscovered(), config)),
+        let primary = primary.undiscovered();
+        Ok(Arc::new_cyclic(|this: &Weak<Self>| Self {
+            primary: Arc::new(Node::new(primary, &config.with_authority(this.clone()))),
             address_mapping: config.address_mapping.clone(),
             description: description.into(),
             service,
@@ -157,7 +159,7 @@ impl Sentinel {
             confirmed_at: Mutex::default(),
             failed_at: Mutex::default(),
             gave_up_at: Mutex::default(),
-        })
+        }))
     }
 
     pub(crate) fn service(&self) -> &str {
@@ -173,27 +175,6 @@ impl Sentinel {
     pub(crate) fn endpoint_at(&self, host: &str, port: u16) -> Result<Endpoint> {
         let (host, port) = self.address_mapping.apply(host, port)?;
         Ok(self.primary.endpoint.at(&host, port))
-    }
-
-    /// Calls `request` with the primary, which the caller has just checked.
-    ///
-    /// If it was not applied because the connection is broken or leads to a replica, the primary
-    /// may have changed, so the request gets one more attempt after a new discovery.
-    pub(super) fn on_primary<T>(
-        &self,
-        check: PrimaryCheck,
-        budget: Budget,
-        withdrawn: Option<&Signal>,
-        mut request: impl FnMut(&Node) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let result = request(&self.primary);
-        if !self.record(result.as_ref().err()) {
-            return result;
-        }
-        self.check_unless_withdrawn(check, Duration::ZERO, budget, withdrawn)?;
-        let result = request(&self.primary);
-        self.record(result.as_ref().err());
-        result
     }
 
     /// Records the `failure` of a request, if any. Returns whether it was not applied because the
@@ -276,7 +257,9 @@ impl Sentinel {
         let (host, port) = self.address_mapping.apply(&primary.0, primary.1)?;
         // This goes first, so that no write to a new primary expects too few replicas.
         let lists = self.sentinels.iter().map(|one| one.replicas.lock().clone());
-        self.primary.announce(replicas::summarize(lists, &primary));
+        self.primary
+            .replicas
+            .announce(replicas::summarize(lists, &primary));
         self.primary.endpoint.move_to(&host, port);
         // The answers are only known to be as recent as the questions. A failure or a check that
         // came while they were on their way must not take them for later news.
@@ -396,6 +379,11 @@ impl Authority for Sentinel {
     fn refresh(&self, budget: Budget) -> Result<(), Failure> {
         self.check_primary(PrimaryCheck::Always, budget)
     }
+
+    /// The one node follows the primary.
+    fn is_primary(&self, _: &Endpoint) -> bool {
+        true
+    }
 }
 
 impl SentinelNode {
@@ -430,12 +418,12 @@ fn has_majority(primary: &(String, u16), answers: &[Option<Answer>]) -> bool {
 
 /// Asks for the primary and its replicas. A sentinel that does not list those lists none.
 fn query(sentinel: &Node, service: &str, budget: Budget) -> (Answer, Vec<ListedReplica>) {
-    let requests = ["GET-MASTER-ADDR-BY-NAME", "REPLICAS"].map(|subcommand| {
-        let mut request = redis::cmd("SENTINEL");
-        request.arg(subcommand).arg(service).get_packed_command()
-    });
+    let mut commands = redis::pipe();
+    for subcommand in ["GET-MASTER-ADDR-BY-NAME", "REPLICAS"] {
+        commands.cmd("SENTINEL").arg(subcommand).arg(service);
+    }
     let replies = sentinel.run_idempotent(budget, |connection| {
-        let mut replies = connection.send_batch(&requests, budget);
+        let mut replies = send_all(connection, commands.clone(), budget);
         let replicas = replies.remove(1).ok();
         Ok((replies.remove(0)?, replicas))
     });
@@ -476,8 +464,6 @@ fn with_port(mut url: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backend::node::Monitor;
-    use crate::backend::primary::{Judge, Primaries};
     use crate::backend::{Scheduler, Timeouts};
     use crate::telemetry::Reporter;
 
@@ -501,30 +487,25 @@ mod tests {
             reporter: Reporter::new(&Default::default()),
             credentials: None,
             address_mapping: AddressMapping::default(),
+            authority: None,
         }
     }
 
     /// Returns a backend with a confirmed primary, whose next discovery fails.
-    fn confirmed() -> Sentinel {
+    fn confirmed() -> Arc<Sentinel> {
         let closed = ["127.0.0.1:1".to_owned()];
         let sentinel = Sentinel::new("service", &closed, &Tls::default(), &config()).unwrap();
         *sentinel.confirmed_at.lock() = Some(sentinel.clock.now());
         sentinel
     }
 
-    /// Makes a request whose connection always breaks, and returns the number of attempts.
-    fn fail_request(sentinel: &Sentinel, delivery: Delivery) -> usize {
-        let mut attempts = 0;
-        let request = |_: &Node| -> Result<(), Failure> {
-            attempts += 1;
-            Err(Failure::closed("primary").with_delivery(delivery))
-        };
-        let _ = sentinel.on_primary(PrimaryCheck::BestEffort, TIMEOUTS.budget(), None, request);
-        attempts
+    /// Records a request whose connection has broken, and returns whether to resend it.
+    fn fail_request(sentinel: &Sentinel, delivery: Delivery) -> bool {
+        sentinel.record(Some(&Failure::closed("primary").with_delivery(delivery)))
     }
 
     /// Returns a backend on which a release has just found no majority.
-    fn given_up() -> Sentinel {
+    fn given_up() -> Arc<Sentinel> {
         let sentinel = confirmed();
         sentinel.clock.advance(MAX_DISCOVERY_AGE);
         let result = sentinel.check_primary(PrimaryCheck::BestEffort, TIMEOUTS.budget());
@@ -586,8 +567,8 @@ mod tests {
 
     #[test]
     fn request_gets_a_second_attempt_only_if_it_was_not_applied() {
-        assert_eq!(fail_request(&confirmed(), Delivery::NotApplied), 2);
-        assert_eq!(fail_request(&confirmed(), Delivery::MaybeApplied), 1);
+        assert!(fail_request(&confirmed(), Delivery::NotApplied));
+        assert!(!fail_request(&confirmed(), Delivery::MaybeApplied));
     }
 
     #[test]
@@ -615,9 +596,7 @@ mod tests {
     fn suspect_reply_is_not_judged_by_an_earlier_discovery() {
         let sentinel = confirmed();
         sentinel.clock.advance(TICK);
-        let node = sentinel.primary.clone();
-        let primaries = Primaries::Sentinel(Arc::new(sentinel));
-        let result = Judge::new(&primaries, &node).refresh(TIMEOUTS.budget());
+        let result = sentinel.primary.replicas.primacy.refresh(TIMEOUTS.budget());
         assert!(result.is_err_and(|failure| failure.delivery == Delivery::MaybeApplied));
     }
 

@@ -14,13 +14,24 @@
 //! | `MaybeApplied` | No | A grant, or a place in the queue | Sent once, unless it fails |
 //! | `MaybeApplied` | Yes | Those, or a request that has yet to arrive | Repeated in the background |
 
+use std::time::Duration;
+
 use super::Waiter;
-use crate::backend::Hazard;
 use crate::backend::pipeline::Pipeline;
+use crate::backend::{Cause, Hazard, Hold};
 use crate::error::Delivery;
 use crate::protocol::{AcquireReply, AcquireSpec, Cleanup, Owner, Rollback};
 use crate::raw::acquire::blocked_claim::BlockedClaim;
 use crate::raw::acquire::rollback::{Leftover, Rollbacks};
+
+/// A grant that is about to be rolled back needs no verdict.
+struct NoHold;
+
+impl Hold for NoHold {
+    fn time_left(&self, _: Duration) -> Duration {
+        Duration::ZERO
+    }
+}
 
 impl<S: AcquireSpec> Waiter<'_, S> {
     /// Gives up on the attempt that has been begun, and returns what needs a rollback.
@@ -28,7 +39,7 @@ impl<S: AcquireSpec> Waiter<'_, S> {
     /// This waits for the reply, because the rollback may take another connection, on which it
     /// could overtake the attempt.
     pub(in crate::raw::acquire) fn withdraw(mut self) -> Option<Leftover> {
-        let (_, reply) = self.collect()?;
+        let reply = self.collect(&NoHold)?;
         // The call will come back to this mutex, and the server may forget its holder until then.
         let keys = &self.request.keys;
         match &reply {
@@ -38,6 +49,7 @@ impl<S: AcquireSpec> Waiter<'_, S> {
         }
         let hazard = match reply {
             Ok(AcquireReply::Granted(_)) => Hazard::None,
+            Err(failure) if failure.cause == Cause::Unreplicated => Hazard::None,
             Ok(_) if self.refusal_needs_rollback() => Hazard::None,
             Err(failure) if failure.delivery == Delivery::MaybeApplied => Hazard::LateAcquire,
             Ok(_) | Err(_) => return None,

@@ -25,7 +25,7 @@ use super::held_grant::HeldGrant;
 use super::last_seen::Obstacle;
 use super::wait_state::{Setback, WaitState};
 use crate::backend::pipeline::Pipeline;
-use crate::backend::{Acquirer, Budget, Failure, Notifications, Shortfall};
+use crate::backend::{Acquirer, Attempt, AttemptResult, Budget, Failure, Hold, Notifications};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{Acquire, AcquireReply, AcquireSpec, Busy, Grant, Owner, Renew};
 use crate::raw::client::ClientInner;
@@ -34,12 +34,6 @@ use crate::raw::local_queue::{Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 use crate::timing::{MAX_BLOCK, MAX_OVERRUN, ROLLBACK_TIMEOUT};
 use crate::util::clock::BootTime;
-
-/// When an attempt was sent, and its reply.
-type Attempt<S> = (
-    BootTime,
-    Result<AcquireReply<<S as AcquireSpec>::Reply>, Failure>,
-);
 
 pub(super) struct Waiter<'a, S: AcquireSpec> {
     client: &'a ClientInner,
@@ -67,17 +61,16 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     /// [`withdraw`](Self::withdraw) must follow.
     pub(super) fn begin(&mut self, pipeline: &mut Pipeline) {
         let (sent_at, budget) = self.prepare_attempt();
-        let notifications = self.notifications.as_ref();
-        self.acquirer
-            .begin(&self.command, notifications, budget, pipeline);
+        let attempt = Attempt::new(&self.command, &self.notifications, budget);
+        self.acquirer.begin(&attempt, pipeline);
         self.begun = Some((sent_at, budget));
     }
 
     /// See [`Acquirer::advance`].
     pub(super) fn advance(&mut self) {
         if let Some((_, budget)) = self.begun {
-            let notifications = self.notifications.as_ref();
-            self.acquirer.advance(&self.command, notifications, budget);
+            let attempt = Attempt::new(&self.command, &self.notifications, budget);
+            self.acquirer.advance(&attempt);
         }
     }
 
@@ -111,15 +104,16 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     ) -> Result<Admission<Acquisition, S::Done>, Failure> {
         let clock = &self.client.context.clock;
         loop {
-            let (mut sent_at, mut reply) = self.attempt();
-            self.check_timeout_during_block(&reply, sent_at)?;
-            if let Some(shortfall) = self.acquirer.take_shortfall()
-                && reply.is_ok()
-            {
-                match self.hold_grant(&shortfall, sent_at) {
-                    Ok(leased_at) => sent_at = leased_at,
-                    Err(failure) => reply = Err(failure),
-                }
+            let (mut sent_at, mut reply, hold) = self.attempt();
+            if hold.was_held() {
+                self.delivery = Delivery::MaybeApplied;
+                self.call.check_cancelled()?;
+                reply = reply.and_then(|reply| {
+                    sent_at = hold.finish()?;
+                    Ok(reply)
+                });
+            } else {
+                self.check_timeout_during_block(&reply, sent_at)?;
             }
             let round_trip = sent_at..clock.now();
             self.check_cancelled_during_block(&reply)?;
@@ -142,27 +136,32 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         }
     }
 
-    /// Sends the acquire script once, unless a pipeline has. Returns when it was sent, and its
-    /// reply.
-    fn attempt(&mut self) -> Attempt<S> {
-        if let Some(attempt) = self.collect() {
-            return attempt;
+    /// Sends the acquire script once, unless a pipeline has. Returns when it was sent, its reply, and
+    /// how that was held.
+    fn attempt(&mut self) -> (BootTime, AttemptResult<S>, HeldGrant<'a>) {
+        if let Some((sent_at, _)) = self.begun {
+            let hold = self.hold(sent_at);
+            if let Some(reply) = self.collect(&hold) {
+                return (sent_at, reply, hold);
+            }
         }
         let (sent_at, budget) = self.prepare_attempt();
-        let notifications = self.notifications.as_ref();
-        let send = |budget| self.acquirer.attempt(&self.command, notifications, budget);
-        (sent_at, self.call.request(budget, send))
+        let hold = self.hold(sent_at);
+        let reply = self.call.request(budget, |budget| {
+            let attempt = Attempt::new(&self.command, &self.notifications, budget);
+            self.acquirer.attempt(&attempt, &hold)
+        });
+        (sent_at, reply, hold)
     }
 
     /// Waits for the attempt that a pipeline has sent, if there is one that has reached its server.
-    fn collect(&mut self) -> Option<Attempt<S>> {
-        let (sent_at, budget) = self.begun.take()?;
-        let notifications = self.notifications.as_ref();
+    fn collect(&mut self, hold: &dyn Hold) -> Option<AttemptResult<S>> {
+        let (_, budget) = self.begun.take()?;
         let collect = |budget| {
-            let reply = self.acquirer.collect(&self.command, notifications, budget);
-            reply.transpose()
+            let attempt = Attempt::new(&self.command, &self.notifications, budget);
+            self.acquirer.collect(&attempt, hold).transpose()
         };
-        Some((sent_at, self.call.request(budget, collect).transpose()?))
+        self.call.request(budget, collect).transpose()
     }
 
     /// Returns the time and the budget of an attempt that is about to be sent.
@@ -172,26 +171,15 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         (self.client.context.clock.now(), self.budget())
     }
 
-    /// Keeps a grant until the verdict on its replicas, and returns when its lease now begins.
-    fn hold_grant(
-        &mut self,
-        shortfall: &Shortfall,
-        sent_at: BootTime,
-    ) -> Result<BootTime, Failure> {
-        self.delivery = Delivery::MaybeApplied;
-        let grant = HeldGrant {
-            client: self.client,
-            call: self.call,
-            renew: Renew::new(
-                self.request.keys.clone(),
-                self.command.owner,
-                self.command.ttl,
-            ),
-            // The rest of the time is for the rollback.
-            give_up_at: self.cutoff.map(|cutoff| cutoff - ROLLBACK_TIMEOUT),
-        };
-        let renewed_at = grant.await_verdict(shortfall)?;
-        Ok(renewed_at.unwrap_or(sent_at))
+    /// Returns how an attempt from `sent_at` waits if its grant is held.
+    fn hold(&self, sent_at: BootTime) -> HeldGrant<'a> {
+        let Acquire {
+            keys, owner, ttl, ..
+        } = &self.command;
+        let renew = Renew::new(keys.clone(), *owner, *ttl);
+        // The rest of the time is for the rollback.
+        let give_up_at = self.cutoff.map(|cutoff| cutoff - ROLLBACK_TIMEOUT);
+        HeldGrant::new(self.client, self.call, renew, sent_at, give_up_at)
     }
 
     /// Accepts a grant, unless its reply took most of the TTL.

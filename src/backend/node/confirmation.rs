@@ -1,0 +1,158 @@
+//! Decides whether a reply counts. Every rule about that belongs in [`Reply::confirm`].
+//!
+//! A primary does not know that it has been replaced, so it can confirm work that is then lost:
+//!
+//! 1. The primary freezes, and requests wait in its sockets.
+//! 2. A replica is promoted, and other clients use it.
+//! 3. The old primary resumes. For a second or two, it grants locks and commits transactions.
+//! 4. It learns of the failover, and discards its data to follow the new primary.
+//!
+//! A node therefore returns a [`Reply`] that only `confirm` can open. That turns one from a replaced
+//! server into a lost reply, which each caller already deals with: a grant is rolled back, a renewal
+//! fails, a completion or a release is resent, and a commit is indeterminate.
+//!
+//! The client may not know of the failover by step 3, but there are two signs of one:
+//!
+//! | Sign | A reply that the caller relies on | Any other |
+//! |---|---|---|
+//! | A *shortfall*: a promoted replica acknowledges no write | Is *held* until `replicas` has a verdict | Counts, but not what it says about the holder |
+//! | A stall, which `connection/health.rs` measures | If it is durable, is held until a failover would be known. Holding a grant would delay every call after any stall | Counts, but a release is repeated in the background |
+
+use std::sync::Arc;
+use std::thread;
+use std::time::Instant;
+
+use super::hold::Hold;
+use super::replica_wait::Acks;
+use super::replicas::Replicas;
+use crate::backend::budget::Budget;
+use crate::backend::connection::Term;
+use crate::backend::failure::Failure;
+use crate::error::Delivery;
+use crate::protocol::{AcquireReply, Command, Keys, Scope};
+
+/// A reply that does not count yet. Its fields are private, so that nobody can use it regardless.
+#[must_use]
+pub(crate) struct Reply<T> {
+    value: T,
+    /// When the operation began.
+    began_at: Instant,
+    /// The term in which the connection to the server was opened.
+    term: Term,
+    /// `None` unless a `WAIT` has followed the request.
+    acks: Option<Result<Acks, Failure>>,
+}
+
+/// What the caller is going to rely on, once it has a reply.
+pub(crate) struct Stakes<'a> {
+    /// The lock whose keys the request may have changed, or `None` if it has changed nothing.
+    pub(crate) written: Option<&'a Keys>,
+    /// The replicas that must have that write.
+    pub(crate) replicas: Scope,
+    /// Whether the caller relies on the reply for good.
+    pub(crate) is_durable: bool,
+}
+
+/// Anything that has a reply: a script, a transaction or a plain read.
+pub(crate) trait Operation {
+    type Reply;
+
+    fn stakes(&self, reply: &Self::Reply) -> Stakes<'_>;
+
+    /// See [`Command::distrust`].
+    fn distrust(&self, _reply: &mut Self::Reply) {}
+}
+
+impl<C: Command> Operation for C {
+    type Reply = C::Reply;
+
+    fn stakes(&self, reply: &C::Reply) -> Stakes<'_> {
+        let replication = self.replication();
+        let is_needed = replication.is_needed_for(reply);
+        Stakes {
+            written: Some(self.keys()),
+            replicas: if is_needed {
+                replication.scope()
+            } else {
+                Scope::None
+            },
+            is_durable: self.is_durable(),
+        }
+    }
+
+    fn distrust(&self, reply: &mut C::Reply) {
+        Command::distrust(self, reply);
+    }
+}
+
+impl<T> Reply<T> {
+    /// Seals `value`, which is what a server of `term` has replied to an operation with `budget`.
+    pub(super) fn new(
+        value: T,
+        term: Term,
+        acks: Option<Result<Acks, Failure>>,
+        budget: Budget,
+    ) -> Self {
+        Self {
+            value,
+            began_at: budget.began_at,
+            term,
+            acks,
+        }
+    }
+
+    /// Returns the value if it counts. `replicas` are those of the node that has replied, and `hold`
+    /// says how the caller waits for a verdict on them.
+    pub(crate) fn confirm(
+        mut self,
+        operation: &impl Operation<Reply = T>,
+        replicas: &Arc<Replicas>,
+        hold: &dyn Hold,
+    ) -> Result<T, Failure> {
+        let stakes = operation.stakes(&self.value);
+        let primacy = &replicas.primacy;
+        let check = || match primacy.check(self.term) {
+            Err(failure) if stakes.written.is_none() => {
+                Err(failure.with_delivery(Delivery::NotApplied))
+            }
+            result => result,
+        };
+        check()?;
+
+        let acks = match self.acks {
+            Some(Err(failure)) if stakes.replicas != Scope::None => return Err(failure),
+            Some(acks) => acks.ok(),
+            None => (stakes.replicas == Scope::All).then(Acks::none),
+        };
+        // A shortfall behind a mere refusal is reported too. A client that is only ever refused
+        // would otherwise keep waiting for a dead replica. A `WAIT` for the minimum shows none.
+        if let (Some(acks), Some(keys)) = (acks, stakes.written)
+            && stakes.replicas != Scope::Minimum
+            && let Some(inquiry) = replicas.report(self.term, keys, acks)
+            && stakes.replicas == Scope::All
+        {
+            inquiry.await_verdict(hold)?;
+        }
+
+        if stakes.is_durable
+            && let Some(until) = primacy.suspect_until(self.began_at)
+        {
+            check()?;
+            thread::sleep(until.saturating_duration_since(Instant::now()));
+            primacy.refresh(primacy.config.timeouts.budget())?;
+        }
+
+        if replicas.is_in_doubt() {
+            operation.distrust(&mut self.value);
+        }
+        check()?;
+        Ok(self.value)
+    }
+}
+
+impl<R> Reply<AcquireReply<R>> {
+    /// Whether the server has granted the lock, which does not mean that the caller holds it.
+    pub(super) fn is_grant(&self) -> bool {
+        matches!(self.value, AcquireReply::Granted(_))
+    }
+}

@@ -1,0 +1,33 @@
+//! How a caller waits while its reply is held for a verdict on the replicas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::backend::budget::Budget;
+use crate::backend::failure::Failure;
+use crate::timing::{MAX_REPLICA_HOLD, PRIMARY_POLL_INTERVAL};
+use crate::util::signal::Signal;
+
+pub(crate) trait Hold {
+    /// Returns how much longer the caller waits, now that it has `waited`.
+    fn time_left(&self, waited: Duration) -> Duration;
+
+    /// Returns the signals that end the wait at once.
+    fn cancellations(&self) -> &[Arc<Signal>] {
+        &[]
+    }
+
+    /// Renews the caller's lease if that is due, and returns the time until the next call.
+    fn keep_alive(&self) -> Result<Duration, Failure> {
+        Ok(PRIMARY_POLL_INTERVAL)
+    }
+}
+
+/// The hold of an ordinary request. Short timeouts say how soon the server answers, which must not
+/// make a verdict too late.
+impl Hold for Budget {
+    fn time_left(&self, waited: Duration) -> Duration {
+        self.remaining()
+            .max(MAX_REPLICA_HOLD.saturating_sub(waited))
+    }
+}

@@ -1,0 +1,143 @@
+//! Takes a script from its request to the result of its command.
+
+use redis::Value;
+
+use super::confirmation::Reply;
+use super::pool::{Pool, Pooled};
+use super::replicas::Replicas;
+use super::request::Request;
+use super::{direct, eviction};
+use crate::backend::connection::{Connection, Endpoint};
+use crate::backend::failure::Failure;
+use crate::error::{Delivery, Error, ErrorKind, KeyProblem};
+use crate::protocol::Command;
+
+/// Sends the `request` for `command` on the caller's thread, as often as that takes.
+pub(super) fn execute<C: Command>(
+    pool: &Pool,
+    mut pooled: Pooled,
+    replicas: &Replicas,
+    command: &C,
+    mut request: Request,
+) -> Result<Reply<C::Reply>, Failure> {
+    loop {
+        match connect(pool, &mut pooled, &request) {
+            Ok(connection) => send(connection, replicas, command, &mut request),
+            Err(failure) => request.fail(failure),
+        }
+        if !request.prepare_resend(pool.endpoint()) {
+            break;
+        }
+    }
+    let reply = conclude(pool.endpoint(), command, request);
+    match pooled.managed.connection() {
+        Ok(connection) => connection.close_if_malformed(reply),
+        Err(_) => reply,
+    }
+}
+
+/// Returns a connection that is fit for `request`.
+fn connect<'a>(
+    pool: &Pool,
+    pooled: &'a mut Pooled,
+    request: &Request,
+) -> Result<&'a mut Connection, Failure> {
+    if request.needs_ping {
+        pool.connect_verified(pooled, request.budget)?;
+    } else {
+        pool.connect(pooled, request.budget)?;
+    }
+    if request.needs_eviction_check {
+        eviction::check(pool, pooled, request.budget)?;
+    }
+    pooled.managed.connection()
+}
+
+/// Makes one attempt at the `request` for `command`, with the `WAIT` that this needs.
+pub(super) fn send(
+    connection: &mut Connection,
+    replicas: &Replicas,
+    command: &impl Command,
+    request: &mut Request,
+) {
+    let scope = command.replication().scope();
+    let wait = replicas.wait(scope, connection.term(), request.budget.io_timeout());
+    direct::send(connection, request, wait);
+}
+
+/// Returns the result of the finished `request` for `command`. If that is malformed, the caller
+/// must close the socket.
+pub(super) fn conclude<C: Command>(
+    endpoint: &Endpoint,
+    command: &C,
+    mut request: Request,
+) -> Result<Reply<C::Reply>, Failure> {
+    let reply = request.replies.pop().expect("the request has finished");
+    let result = parse_reply(endpoint, command, reply);
+    let value = resolve_retry(endpoint, command, request.earlier_delivery(), result)?;
+    Ok(Reply::new(
+        value,
+        request.term,
+        request.acks,
+        request.budget,
+    ))
+}
+
+/// Converts `reply` to the command's type, and adds the command's keys to an error about them.
+fn parse_reply<C: Command>(
+    endpoint: &Endpoint,
+    command: &C,
+    reply: Result<Value, Failure>,
+) -> Result<C::Reply, Failure> {
+    match reply {
+        Ok(value) => redis::from_redis_value(value)
+            .map_err(|_| Failure::malformed(&endpoint.address(), "a script")),
+        Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {
+            command.on_key_conflict().ok_or_else(|| {
+                let address = endpoint.address();
+                let keys = command.keys();
+                let message = format!(
+                    "key {:?} or {:?} on {address} holds other data",
+                    keys.lock, keys.record
+                );
+                Failure::not_applied(Error::new(ErrorKind::KeyConflict, message).on_node(&address))
+            })
+        }
+        Err(mut failure) if failure.error.key_problem() == Some(KeyProblem::Denied) => {
+            let patterns = command.invocation().key_patterns(command.keys()).join(" ");
+            let suffix = format!("; the user needs the key patterns {patterns}");
+            failure.error = failure.error.with_suffix(&suffix);
+            Err(failure)
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Interprets the result of a retry, given the delivery of the `earlier` attempts.
+///
+/// A retry can find the effect of its own first attempt:
+///
+/// 1. A release deletes the lock, and the connection breaks before the reply arrives.
+/// 2. The retry finds no lock, and replies that it is not held.
+///
+/// Passing that on would report a lost lease to a caller that held it to the end. The lease may
+/// also really have been lost, so the outcome is indeterminate.
+pub(crate) fn resolve_retry<C: Command>(
+    endpoint: &Endpoint,
+    command: &C,
+    earlier: Delivery,
+    result: Result<C::Reply, Failure>,
+) -> Result<C::Reply, Failure> {
+    let reply = result.map_err(|failure| failure.after(earlier))?;
+    if earlier == Delivery::NotApplied || !command.is_ambiguous_after_retry(&reply) {
+        return Ok(reply);
+    }
+    let address = endpoint.address();
+    let message = format!(
+        "connection to {address} broke, and the retry found the lease or value gone; it was \
+         either removed by the first attempt or already lost"
+    );
+    Err(Failure::maybe_applied(
+        Error::new(ErrorKind::Indeterminate, message).on_node(&address),
+    ))
+}
