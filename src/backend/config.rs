@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
-use scheduled_thread_pool::ScheduledThreadPool;
+use scheduled_thread_pool::{OnPoolDropBehavior, ScheduledThreadPool};
 
 use super::authority::Authority;
 use super::budget::Timeouts;
@@ -81,6 +81,8 @@ impl Scheduler {
         let _ = trial.join();
         let builder = ScheduledThreadPool::builder()
             .num_threads(1)
+            // Otherwise, r2d2's next check for idle connections would outlive the client.
+            .on_drop_behavior(OnPoolDropBehavior::DiscardPendingScheduled)
             .thread_name_pattern("leasehold-pool");
         catch_unwind(AssertUnwindSafe(|| Self(Arc::new(builder.build()))))
             .map_err(|_| Error::spawn_failed(io::ErrorKind::WouldBlock.into()))

@@ -5,16 +5,28 @@
 //! a second pool therefore takes the transactions that find the first one busy, but only on a server
 //! whose `maxclients` is known to be high. Nothing else uses it.
 
+use std::sync::OnceLock;
+use std::time::Duration;
+
 use super::pool::{Pool, Pooled};
 use super::settings;
 use crate::backend::budget::Budget;
 use crate::backend::connection::Capability;
 use crate::backend::failure::Failure;
 
+/// With the default pool, this makes 32 connections.
+const SIZE: u32 = 24;
+/// Without this limit, every client that has ever had a burst would keep its share of `maxclients`.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The second pool. It is created on first use, because r2d2 then checks it for idle connections
+/// twice a minute, for as long as the client lives.
+pub(super) type Overflow = OnceLock<Pool>;
+
 /// Checks out a connection for a transaction, from `pool` or else from `overflow`.
 pub(super) fn checkout(
     pool: &Pool,
-    overflow: Option<&Pool>,
+    overflow: Option<&Overflow>,
     budget: Budget,
 ) -> Result<Pooled, Failure> {
     let Some(overflow) = overflow else {
@@ -25,7 +37,9 @@ pub(super) fn checkout(
     }
     let has_room = || pool.endpoint().has(Capability::ManyClients);
     if has_room() == Some(true) {
-        return overflow.checkout(budget);
+        let create =
+            || Pool::with_idle_timeout(pool.endpoint(), SIZE, Some(IDLE_TIMEOUT), &pool.config);
+        return overflow.get_or_init(create).checkout(budget);
     }
     let mut pooled = pool.checkout(budget)?;
     // The check for eviction has usually brought the answer, but that can be turned off.
