@@ -107,7 +107,7 @@ pub(crate) struct LeaseState {
 }
 
 /// The time for which one renewal secures a lease.
-pub(super) struct Term {
+pub(super) struct Extension {
     sent_at: BootTime,
     deadline: BootTime,
 }
@@ -265,7 +265,7 @@ impl LeaseState {
     ///
     /// The deadline counts from now rather than from the reply. The server starts the TTL at some
     /// point in between, so only the earlier time is certain not to outlast the server's lease.
-    pub(super) fn renewal(&self, mut ttl: Duration) -> (Renew, Term) {
+    pub(super) fn renewal(&self, mut ttl: Duration) -> (Renew, Extension) {
         let sent_at = self.context.clock.now();
         let mut deadline = deadline_after(sent_at, ttl);
         let limits = [self.max_hold_deadline(), self.context.exit.deadline()];
@@ -281,14 +281,14 @@ impl LeaseState {
             witness: self.testimony().map(|testimony| (holder, testimony)),
             ..Renew::new(self.request.keys.clone(), self.owner(), ttl)
         };
-        (renew, Term { sent_at, deadline })
+        (renew, Extension { sent_at, deadline })
     }
 
-    /// Moves the deadline to that of `term` if the server has confirmed a renewal in time.
+    /// Moves the deadline to that of `extension` if the server has confirmed a renewal in time.
     pub(super) fn accept_renewal(
         &self,
         reply: Ownership,
-        term: Term,
+        extension: Extension,
         report_loss: Report,
     ) -> Result<()> {
         if reply == Ownership::NotHeld {
@@ -299,8 +299,8 @@ impl LeaseState {
         self.check_with(report_loss)?;
         // Two threads can extend a lease at once, and handle their replies in either order. The
         // server keeps the later expiry, so the client keeps the later deadline.
-        self.deadline.raise(term.deadline);
-        self.confirmed_at.raise(term.sent_at);
+        self.deadline.raise(extension.deadline);
+        self.confirmed_at.raise(extension.sent_at);
         Ok(())
     }
 

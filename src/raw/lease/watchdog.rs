@@ -187,7 +187,7 @@ pub(super) fn renew_and_emit(
 pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>, report_loss: Report) -> Result<()> {
     lease.check_with(report_loss)?;
     let backend = lease.backend()?;
-    let (renew, term) = lease.renewal(lease.policy().ttl());
+    let (renew, extension) = lease.renewal(lease.policy().ttl());
     let timeout = renewal_timeout(lease.policy(), lease.remaining());
     // The request may have to wait for a connection before its own timeout starts.
     let give_up_at = Instant::now() + lease.remaining() * 3 / 4;
@@ -205,7 +205,7 @@ pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>, report_loss: Report)
                 failure.record_in(&mut lease.renewal_failure.lock());
             }
         })?;
-    lease.accept_renewal(ownership, term, report_loss)?;
+    lease.accept_renewal(ownership, extension, report_loss)?;
     *lease.renewal_failure.lock() = None;
     Ok(())
 }
