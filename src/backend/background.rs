@@ -3,7 +3,8 @@
 //! A *cleanup* is a release, or the rollback of an acquire. If it never reaches the server, the
 //! lock stays unavailable until its lease expires. A caller cannot wait out an outage, so it
 //! submits the cleanup here and returns. The table in `follow_up.rs` says when that happens, and
-//! what the worker does after each attempt.
+//! what the worker does after each attempt. It also resends the `unsettled` cleanups that a failover
+//! has undone.
 //!
 //! One thread serves all cleanups, and exits when it is idle. Each cleanup passes these states:
 //!
@@ -21,11 +22,14 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::Sender;
+
 use super::budget::{Budget, Timeouts};
 use super::config::NodeConfig;
 use super::failure::Failure;
 use super::follow_up::{FollowUp, Hazard, Origin, follow_up};
 use super::pipeline::{PendingReply, Pipeline, begin_all};
+use super::unsettled::Unsettled;
 use crate::protocol::{Cleanup, Keys, Ownership};
 use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY};
 use crate::util::counter::{Counted, Counter, wait_until};
@@ -33,6 +37,8 @@ use crate::util::worker::{Inbox, Worker};
 
 /// One unresponsive node delays the cleanups on all others by this much.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the unsettled cleanups are reviewed, and how long each is left to settle by itself.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a cleanup is retried if the client has no `max_ttl`.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
 /// Further cleanups are dropped, and their leases expire.
@@ -69,8 +75,15 @@ pub(crate) trait CleanupTarget: Send + Sync + 'static {
 pub(crate) struct BackgroundWorker<T> {
     target: Arc<T>,
     timeouts: Timeouts,
-    lifetime: Duration,
     worker: Worker<Pending>,
+    intake: Intake,
+}
+
+/// Where cleanups come from. The thread has a copy, because it outlives the client if it has to.
+#[derive(Clone)]
+struct Intake {
+    lifetime: Duration,
+    unsettled: Arc<Unsettled>,
     /// Includes the cleanups that are in the channel, in a request, or awaiting their repetition.
     pending: Counter,
     /// Like `pending`, but without the repetitions.
@@ -99,34 +112,88 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
         Self {
             target,
             timeouts: config.timeouts,
-            lifetime: config.max_ttl.unwrap_or(DEFAULT_LIFETIME),
             worker: Worker::new("leasehold-clean"),
-            pending: Counter::default(),
-            unanswered: Counter::default(),
+            intake: Intake {
+                lifetime: config.max_ttl.unwrap_or(DEFAULT_LIFETIME),
+                unsettled: config.unsettled.clone(),
+                pending: Counter::default(),
+                unanswered: Counter::default(),
+            },
         }
     }
 
     pub(crate) fn has_pending(&self) -> bool {
-        self.pending.get() > 0
+        self.intake.pending.get() > 0
     }
 
     /// Blocks until the servers have answered every cleanup, though not its repetition. Returns
     /// `false` if `timeout` elapses first.
     pub(crate) fn await_answers(&self, timeout: Duration) -> bool {
-        wait_until(timeout, || self.unanswered.get() == 0)
+        let now = Instant::now();
+        wait_until(timeout, || {
+            self.settle(now) && self.intake.unanswered.get() == 0
+        })
+    }
+
+    /// Finds out about the unsettled cleanups up to `until`, and returns whether none of them is left.
+    /// Later ones do not count, because a busy client always has some.
+    pub(crate) fn settle(&self, until: Instant) -> bool {
+        if self.intake.unsettled.is_empty() {
+            return true;
+        }
+        let is_settled = self.intake.review(until, self.worker.sender());
+        if self.has_pending() {
+            self.start();
+        }
+        is_settled
+    }
+
+    /// Returns whether an unsettled cleanup has had to be resent since the last call.
+    pub(crate) fn take_undone(&self) -> bool {
+        self.intake.unsettled.take_undone()
+    }
+
+    /// Has the worker look after the unsettled cleanups. Whoever has sent a cleanup calls this.
+    pub(crate) fn watch(&self) {
+        if !self.intake.unsettled.is_empty() {
+            self.start();
+        }
     }
 
     /// Hands `cleanup` to the worker, which sends it once `watchdog` has finished.
-    pub(crate) fn submit(&self, mut cleanup: Cleanup, watchdog: Option<JoinHandle<()>>) {
+    pub(crate) fn submit(&self, cleanup: Cleanup, watchdog: Option<JoinHandle<()>>) {
+        self.intake.submit(cleanup, watchdog, self.worker.sender());
+        self.start();
+    }
+
+    /// This has to follow whatever gives the thread work. Otherwise, an idle thread could exit in
+    /// between, and the cleanup would wait for the next submission, as it does if the spawn fails.
+    fn start(&self) {
+        let (target, timeouts) = (self.target.clone(), self.timeouts);
+        let (intake, sender) = (self.intake.clone(), self.worker.sender().clone());
+        let _ = self
+            .worker
+            .start(move |inbox| run(&*target, timeouts, &inbox, &intake, &sender));
+    }
+}
+
+impl Intake {
+    fn submit(
+        &self,
+        mut cleanup: Cleanup,
+        watchdog: Option<JoinHandle<()>>,
+        sender: &Sender<Pending>,
+    ) {
         // The server may be receiving our requests although its replies are lost. This flag makes a
         // release independent of any reply, as a rollback always is: it carries its whole script,
         // and skips the `PING` that checks an idle connection.
         if let Cleanup::Release(release) = &mut cleanup {
             release.is_deferred = true;
+            release.is_last = false;
         }
         if let Some(counted) = self.pending.try_add(MAX_PENDING) {
             let now = Instant::now();
-            let _ = self.worker.sender().send(Pending {
+            let _ = sender.send(Pending {
                 cleanup,
                 watchdog,
                 due: now,
@@ -135,31 +202,41 @@ impl<T: CleanupTarget> BackgroundWorker<T> {
                 _pending: counted,
             });
         }
-        let target = self.target.clone();
-        let timeouts = self.timeouts;
-        // The thread outlives the client if it has to. Without a sender of its own, it would then
-        // find the channel disconnected, and spin instead of sleeping until a cleanup is due.
-        let sender = self.worker.sender().clone();
-        // This has to follow the `send` above. Otherwise, an idle thread could exit in between, and
-        // the cleanup would wait for the next submission, as it does if the spawn fails.
-        let _ = self.worker.start(move |inbox| {
-            run(&*target, timeouts, &inbox);
-            drop(sender);
-        });
+    }
+
+    fn review(&self, until: Instant, sender: &Sender<Pending>) -> bool {
+        self.unsettled
+            .review(until, |cleanup| self.submit(cleanup, None, sender))
     }
 }
 
-fn run(target: &impl CleanupTarget, timeouts: Timeouts, inbox: &Inbox<Pending>) {
+fn run(
+    target: &impl CleanupTarget,
+    timeouts: Timeouts,
+    inbox: &Inbox<Pending>,
+    intake: &Intake,
+    sender: &Sender<Pending>,
+) {
     let submitted = &inbox.messages;
     let mut cleanups: Vec<Pending> = Vec::new();
     loop {
         let next_due = cleanups.iter().map(|cleanup| cleanup.due).min();
-        let wake_at = next_due.unwrap_or_else(|| Instant::now() + MAX_IDLE);
-        if let Ok(pending) = submitted.recv_deadline(wake_at) {
+        let pause = if intake.unsettled.is_empty() {
+            MAX_IDLE
+        } else {
+            REVIEW_INTERVAL
+        };
+        let review_at = Instant::now() + pause;
+        if let Ok(pending) =
+            submitted.recv_deadline(next_due.map_or(review_at, |due| due.min(review_at)))
+        {
             cleanups.push(pending);
         }
+        intake.review(Instant::now() - REVIEW_INTERVAL, sender);
         cleanups.extend(submitted.try_iter());
-        if cleanups.is_empty() && inbox.exit_if(|| submitted.is_empty()) {
+        if cleanups.is_empty()
+            && inbox.exit_if(|| intake.unsettled.is_empty() && submitted.is_empty())
+        {
             return;
         }
 

@@ -10,6 +10,7 @@ use scheduled_thread_pool::{OnPoolDropBehavior, ScheduledThreadPool};
 use super::authority::Authority;
 use super::budget::Timeouts;
 use super::connection::CredentialsProvider;
+use super::unsettled::Unsettled;
 use crate::error::{Error, Result};
 use crate::telemetry::Reporter;
 
@@ -27,6 +28,7 @@ pub(crate) struct NodeConfig {
     pub(crate) awaits_all_replicas: bool,
     /// The longest lease, if restarted nodes are quarantined.
     pub(crate) max_ttl: Option<Duration>,
+    pub(crate) unsettled: Arc<Unsettled>,
     pub(crate) scheduler: Scheduler,
     pub(crate) reporter: Reporter,
     pub(crate) credentials: Option<CredentialsProvider>,

@@ -23,6 +23,8 @@ pub(crate) enum Cause {
     NoScript,
     /// The connection is broken or leads to a replica. A new one may work.
     Disconnected,
+    /// The reply does not count, because its server is no longer the primary.
+    Replaced,
     TimedOut,
     /// No pooled connection became free in time, which says nothing about the server.
     PoolBusy,
@@ -106,7 +108,7 @@ impl Failure {
     /// Returns the failure of a request whose server is no longer the primary.
     pub(super) fn replaced(address: &str) -> Self {
         let error = Error::unavailable("the primary was replaced during the request");
-        Self::maybe_applied(error.on_node(address)).with_cause(Cause::Disconnected)
+        Self::maybe_applied(error.on_node(address)).with_cause(Cause::Replaced)
     }
 
     pub(crate) fn unreplicated_grant_is_gone() -> Self {

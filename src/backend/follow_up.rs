@@ -18,7 +18,7 @@
 //! A guard, a waiter and a Redlock node do not send the cleanup again themselves. Unless it is
 //! done, they submit it to the `background` worker, which sends it at once and applies the table to
 //! that result. A completion is sent again on the caller's thread until its time runs out, and is
-//! then treated like a guard's release.
+//! then treated like a guard's release. A cleanup that is done can still be `unsettled`.
 //!
 //! A guard skips its own attempt, and submits the cleanup right away, if it could not join its
 //! watchdog or if a downgrade has failed. An ordinary release also skips it if no time is left, if

@@ -42,7 +42,7 @@ pub(crate) trait LockStore: CleanupTarget {
     /// Identifies the deployment. Contains no credentials.
     fn description(&self) -> Arc<str>;
 
-    fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure>;
+    fn renew(&self, renew: &Renew, budget: Budget, hold: &dyn Hold) -> Result<Ownership, Failure>;
 
     fn shorten(&self, shorten: &Shorten, budget: Budget) -> Result<Ownership, Failure>;
 

@@ -11,7 +11,7 @@ use super::duration::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Identity, Mode, Owner};
-use super::reply::{AcquireReply, Busy, Sighting};
+use super::reply::{AcquireReply, Busy, Sighting, Source};
 use super::script::Invocation;
 use crate::error::Result;
 
@@ -71,6 +71,13 @@ pub(super) enum WakeKey {
 }
 
 impl<S> Acquire<S> {
+    /// Returns the sighting, unless a failover has made it void.
+    pub(super) fn valid_sighting(&self) -> Option<&Sighting> {
+        self.sighting
+            .as_ref()
+            .filter(|sighting| !sighting.is_void())
+    }
+
     /// Returns the list behind which this request can block on a primary. Several waiters can get
     /// permits at once, so each of those has its own.
     pub(crate) fn wake_key(&self) -> String {
@@ -151,11 +158,19 @@ impl<S: AcquireSpec> Command for Acquire<S> {
         }
     }
 
-    /// Such a primary grants locks that their callers never get. Its successor would seem to have
-    /// forgotten those, and would start a protective cooldown for nobody's sake.
-    fn distrust(&self, reply: &mut Self::Reply) {
+    /// A primary that is being replaced grants locks that their callers never get. Its successor
+    /// would seem to have forgotten those, and would start a protective cooldown for nobody's sake.
+    fn vet(&self, reply: &mut Self::Reply, source: impl FnOnce() -> Source) {
         if let AcquireReply::Busy(busy) = reply {
-            busy.sighting = self.sighting.clone();
+            match source() {
+                Source::Trusted => {}
+                Source::Doubted => busy.sighting = self.sighting.clone(),
+                Source::TrustedUntil(replaced_at) => {
+                    if let Some(sighting) = &busy.sighting {
+                        sighting.trust_until(replaced_at);
+                    }
+                }
+            }
         }
     }
 
@@ -189,7 +204,7 @@ impl AcquireSpec for MutexSpec {
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
         acquire
             .invoke(&lua::MUTEX_ACQUIRE)
-            .optional_arg(acquire.sighting.as_ref())
+            .optional_arg(acquire.valid_sighting())
     }
 
     fn conclude(&self, reply: NoReply) -> Result<Infallible> {

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use redis::FromRedisValue;
 
+use super::cleanup::Cleanup;
 use super::keys::Keys;
 use super::lua::Script;
 use super::record::Owner;
+use super::reply::Source;
 use super::script::Invocation;
 use crate::util::signal::Signal;
 
@@ -50,8 +52,13 @@ pub(crate) trait Command: Clone + Send + 'static {
         false
     }
 
-    /// Removes from `reply` what must not be believed of a primary that may be being replaced.
-    fn distrust(&self, _reply: &mut Self::Reply) {}
+    /// Removes from `reply` what must not be believed of its `source`.
+    fn vet(&self, _reply: &mut Self::Reply, _source: impl FnOnce() -> Source) {}
+
+    /// Returns what to send if a failover undoes this command, whose caller has not waited for that.
+    fn repetition(&self, _reply: &Self::Reply) -> Option<Cleanup> {
+        None
+    }
 
     /// Returns the reply to assume if a key holds unrelated data. `None` makes that an error.
     fn on_key_conflict(&self) -> Option<Self::Reply> {
@@ -92,12 +99,15 @@ pub(crate) enum Replication<R> {
     Minimum { when: fn(&R) -> bool },
     /// With a `WAIT` on the command's connection, which also covers every replica that is in sync.
     Wait { when: fn(&R) -> bool },
+    /// With a `WAIT` for those that are in sync, if one can follow cheaply. No reply needs it, but it
+    /// tells at once that a failover cannot undo a release.
+    Optional,
 }
 
 impl<R> Replication<R> {
     pub(crate) fn is_needed_for(&self, reply: &R) -> bool {
         match self {
-            Self::None => false,
+            Self::None | Self::Optional => false,
             Self::Minimum { when } | Self::Wait { when } => when(reply),
         }
     }
@@ -108,6 +118,7 @@ impl<R> Replication<R> {
             Self::None => Scope::None,
             Self::Minimum { .. } => Scope::Minimum,
             Self::Wait { .. } => Scope::All,
+            Self::Optional => Scope::Optional,
         }
     }
 }
@@ -118,6 +129,7 @@ pub(crate) enum Scope {
     None,
     Minimum,
     All,
+    Optional,
 }
 
 /// How sure a client must be that it is talking to the current primary.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
 use super::acquire::{Acquire, AcquireSpec};
+use super::cleanup::Occurrence;
 use super::command::{Command, Replication};
 use super::duration::millis;
 use super::entry::{Entry, printable};
@@ -29,13 +30,6 @@ pub(crate) const MAX_REASON_LEN: usize = 200;
 pub(crate) const MAX_SKEW: Duration = Duration::from_secs(60);
 /// How many of its earlier owner IDs an acquire names.
 const MAX_ABANDONED: usize = 100;
-
-/// A scheduled time and its successor, in Unix milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Occurrence {
-    pub(crate) time: u64,
-    pub(crate) next: u64,
-}
 
 /// Asks to run a job, unless it has completed.
 #[derive(Clone, Debug)]
@@ -136,7 +130,7 @@ impl AcquireSpec for RunSpec {
             .flag(run.is_permanent)
             .flag(run.is_forced)
             .optional_arg(run.crontab.as_deref())
-            .optional_arg(acquire.sighting.as_ref())
+            .optional_arg(acquire.valid_sighting())
             .optional_arg(run.zone.as_deref());
         for owner in &run.abandoned {
             call = call.arg(owner);
@@ -200,18 +194,6 @@ impl AcquireSpec for RunSpec {
             self.abandoned.push(owner);
         }
     }
-}
-
-/// A completion on its way to the server.
-#[derive(Clone, Debug)]
-pub(crate) struct NewCompletion {
-    pub(crate) holder: Holder,
-    pub(crate) occurrence: Option<Occurrence>,
-    /// Identifies a cron schedule, whatever its time zone.
-    pub(crate) crontab: Option<Arc<str>>,
-    /// Applies only to the history if the completion `is_permanent`.
-    pub(crate) retention: Duration,
-    pub(crate) is_permanent: bool,
 }
 
 #[derive(Clone, Debug)]

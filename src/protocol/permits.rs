@@ -44,7 +44,7 @@ impl AcquireSpec for PermitsSpec {
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
         acquire
             .invoke_with(&lua::PERMITS_ACQUIRE, WakeKey::Own, None)
-            .optional_arg(acquire.sighting.as_ref())
+            .optional_arg(acquire.valid_sighting())
     }
 
     fn conclude(&self, reply: NoReply) -> Result<Infallible> {
@@ -84,9 +84,9 @@ impl Command for Downgrade {
         PrimaryCheck::Always
     }
 
-    /// If a failover undoes this, the writer's lease keeps others out for as long as the reader's.
+    /// If a failover undid this, the reader would lose its lease, and the writer's would remain.
     fn replication(&self) -> Replication<Self::Reply> {
-        Replication::Minimum {
+        Replication::Wait {
             when: |reply| *reply == Ownership::Held,
         }
     }

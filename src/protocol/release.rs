@@ -4,76 +4,15 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::cleanup::{Cleanup, Outcome, Part, Release, Rollback};
 use super::command::{Command, Lane, PrimaryCheck, Replication};
 use super::duration::millis;
 use super::entry::escape;
-use super::job::NewCompletion;
 use super::keys::{Keys, LockKind};
 use super::lua::{self, Script};
 use super::record::{Crash, Holder, Owner};
 use super::reply::Ownership;
 use super::script::Invocation;
-use super::testimony::Testimony;
-use crate::fencing::FencingToken;
-
-/// A command that frees a lock.
-#[derive(Clone, Debug)]
-pub(crate) enum Cleanup {
-    Release(Release),
-    Rollback(Rollback),
-}
-
-impl Cleanup {
-    pub(crate) fn keys(&self) -> &Arc<Keys> {
-        let (Self::Release(Release { keys, .. }) | Self::Rollback(Rollback { keys, .. })) = self;
-        keys
-    }
-
-    pub(crate) fn owner(&self) -> Owner {
-        let (Self::Release(Release { owner, .. }) | Self::Rollback(Rollback { owner, .. })) = self;
-        *owner
-    }
-}
-
-/// Releases a lock and hands it off to the head of the queue.
-#[derive(Clone, Debug)]
-pub(crate) struct Release {
-    pub(crate) keys: Arc<Keys>,
-    pub(crate) owner: Owner,
-    pub(crate) outcome: Outcome,
-    /// The lock stays unavailable until then.
-    pub(crate) cooldown_until: Option<Instant>,
-    pub(crate) fencing_token: FencingToken,
-    /// Lets the script record the outcome although the server has forgotten the holder.
-    pub(crate) testimony: Option<Box<Testimony>>,
-    /// Set once the background worker has taken over.
-    pub(crate) is_deferred: bool,
-    part: Part,
-}
-
-/// The keys that a release touches. A cluster that is migrating the slot accepts one at a time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
-    All,
-    Completion,
-    History,
-    Record,
-    Lock,
-}
-
-/// How a critical section ended.
-#[derive(Clone, Debug)]
-pub(crate) enum Outcome {
-    /// The holder released the lock without completing a job.
-    Released {
-        /// Why the run of a job failed.
-        reason: Option<String>,
-        /// A crash that remains unrepaired, and that the next holder must learn of.
-        crash: Option<Crash>,
-    },
-    Crashed(Crash),
-    Completed(Arc<NewCompletion>),
-}
 
 impl Outcome {
     pub(crate) fn crash(&self) -> Option<&Crash> {
@@ -119,6 +58,7 @@ impl Release {
             fencing_token: holder.fencing_token,
             testimony: None,
             is_deferred: false,
+            is_last: false,
             part: Part::All,
         }
     }
@@ -259,22 +199,29 @@ impl Command for Release {
             Replication::Wait {
                 when: |reply| *reply == Ownership::Held,
             }
+        } else if self.is_last {
+            Replication::Optional
         } else {
             Replication::None
         }
     }
 
+    /// A completion has waited for the replicas, and the worker repeats its own releases anyway.
+    fn repetition(&self, reply: &Ownership) -> Option<Cleanup> {
+        if *reply != Ownership::Held || self.is_completion() || self.is_deferred {
+            return None;
+        }
+        Some(Cleanup::Release(Self {
+            // If the new primary has this release after all, it has not forgotten the holder.
+            testimony: None,
+            part: Part::All,
+            ..self.clone()
+        }))
+    }
+
     fn owner(&self) -> Option<Owner> {
         Some(self.owner)
     }
-}
-
-/// Undoes an [`Acquire`], whether it was queued, granted, or never arrived. Unlike a [`Release`],
-/// it preserves the record of an earlier crash.
-#[derive(Clone, Debug)]
-pub(crate) struct Rollback {
-    pub(crate) keys: Arc<Keys>,
-    pub(crate) owner: Owner,
 }
 
 impl Command for Rollback {
@@ -298,9 +245,12 @@ impl Command for Rollback {
         true
     }
 
-    /// If a failover undoes this, the lease expires as it would after a crash.
     fn replication(&self) -> Replication<Self::Reply> {
         Replication::None
+    }
+
+    fn repetition(&self, reply: &Ownership) -> Option<Cleanup> {
+        (*reply == Ownership::Held).then(|| Cleanup::Rollback(self.clone()))
     }
 
     fn lane(&self) -> Lane {
@@ -328,6 +278,7 @@ impl Command for Rollback {
 mod tests {
     use super::Ownership::{Held, NotHeld};
     use super::*;
+    use crate::protocol::NewCompletion;
 
     fn keys() -> Arc<Keys> {
         Arc::new(Keys::new("", "a".into(), LockKind::Mutex).unwrap())

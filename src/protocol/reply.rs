@@ -1,15 +1,15 @@
 //! Typed replies of the scripts.
 
 use std::fmt;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, ParsingError, RedisWrite, ToRedisArgs, Value, from_redis_value};
 
 use super::entry::Entry;
 use super::record::{Crash, Holder, Identity, Owner};
 use crate::fencing::FencingToken;
-use crate::timing::RESERVATION;
+use crate::timing::{MAX_REPLICA_HOLD, RESERVATION};
 
 pub(super) fn word(value: &Value) -> Option<&[u8]> {
     match value {
@@ -105,17 +105,53 @@ pub(crate) struct Busy {
 /// What a refusal has said about the holder, which only the scripts read. A waiter sends it back,
 /// so that they can tell if the server has forgotten the lock. See `lua/lib/sighting.lua`.
 #[derive(Clone, Debug)]
-pub(crate) struct Sighting(Arc<Vec<u8>>);
+pub(crate) struct Sighting(Arc<Seen>);
+
+#[derive(Debug)]
+struct Seen {
+    encoded: Vec<u8>,
+    at: Instant,
+    /// The time from [`Source::TrustedUntil`].
+    replaced_at: OnceLock<Arc<OnceLock<Instant>>>,
+}
+
+/// How far the server that has refused a lock can be believed about its holder.
+pub(crate) enum Source {
+    /// A grant counts as soon as this server has made it.
+    Trusted,
+    /// A grant also needs the replicas, which the client knows of no reason to doubt. The time is set
+    /// once the server has been replaced.
+    TrustedUntil(Arc<OnceLock<Instant>>),
+    /// A replica may have been promoted.
+    Doubted,
+}
+
+impl Sighting {
+    pub(super) fn trust_until(&self, replaced_at: Arc<OnceLock<Instant>>) {
+        let _ = self.0.replaced_at.set(replaced_at);
+    }
+
+    /// Whether the primary answered so shortly before its replacement that this was planned. Its
+    /// successor then has every grant that was confirmed, so a holder that it lacks never was one.
+    pub(super) fn is_void(&self) -> bool {
+        let replaced_at = self.0.replaced_at.get().and_then(|at| at.get());
+        replaced_at.is_some_and(|at| *at < self.0.at + MAX_REPLICA_HOLD)
+    }
+}
 
 impl FromRedisValue for Sighting {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        Ok(Self(Vec::<u8>::from_redis_value(value)?.into()))
+        Ok(Self(Arc::new(Seen {
+            encoded: Vec::from_redis_value(value)?,
+            at: Instant::now(),
+            replaced_at: OnceLock::new(),
+        })))
     }
 }
 
 impl ToRedisArgs for Sighting {
     fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
-        out.write_arg(&self.0);
+        out.write_arg(&self.0.encoded);
     }
 }
 

@@ -43,7 +43,7 @@ impl AcquireSpec for ValueSpec {
         let Self { key, max_len } = &acquire.spec;
         acquire
             .invoke_with(&lua::MUTEX_ACQUIRE, WakeKey::Shared, Some(key))
-            .optional_arg(acquire.sighting.as_ref())
+            .optional_arg(acquire.valid_sighting())
             .arg(max_len)
     }
 

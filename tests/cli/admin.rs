@@ -291,11 +291,11 @@ fn doctor_fails_on_unsafe_configuration(cli: Cli) -> TestResult {
 }
 
 #[rstest]
-fn doctor_states_the_cost_of_min_replicas(cli: Cli) {
+fn doctor_advises_waiting_for_replicas(cli: Cli) {
     let servers = Replicated::start();
-    let report = cli.run(&format!("doctor --url {}", servers.node.server.url()));
-    let advice = "at least two replicas, and then use --min-replicas 1";
-    report.code(1).stdout(contains(advice));
+    let url = servers.node.server.url();
+    let report = cli.run(&format!("doctor --min-replicas 0 --url {url}"));
+    report.code(1).stdout(contains("remove --min-replicas 0"));
 }
 
 #[rstest]

@@ -35,7 +35,8 @@ fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestRes
         assert!(env.is_free("job"));
         Ok([acquire, traffic()])
     };
-    let expected = [[1, env.commands_per_acquire], [1; 2]];
+    // The release of a client's last guard waits for the same replicas as its acquire.
+    let expected = [[1, env.commands_per_acquire]; 2];
     let is_refresh =
         |request: &Request| request.name() == "CLUSTER" || request.contains("replication");
     let refreshes = env.proxy().always(is_refresh, Action::DelayReply(ms(0)));

@@ -51,7 +51,9 @@ fn acquire_is_refused_until_the_policy_is_corrected<T: Topology>(#[case] servers
     assert_eq!(servers.proxy().count(is_acquire), 0);
 
     servers.proxy().reset_counts();
-    probe(&servers.builder().allow_eviction(true).build()?, "job")?;
+    // The same question would also list the replicas.
+    let permissive = servers.builder().allow_eviction(true).min_replicas(0);
+    probe(&permissive.build()?, "job")?;
     assert_eq!(servers.proxy().count(is_question), 0);
 
     let server = &servers.node().server;

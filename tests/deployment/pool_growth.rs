@@ -59,7 +59,9 @@ fn transactions_use_the_connections_that_the_server_has_room_for(
     let redis = server_with_limit(limit);
     let client = client_with_long_timeouts(configure(redis.builder()));
     assert_eq!(concurrent_transactions(&redis, &client, expected), expected);
-    assert_eq!(redis.proxy.count(named("INFO")), 1);
+    let asks_for_settings =
+        |request: &Request| request.name() == "INFO" && !request.contains("replication");
+    assert_eq!(redis.proxy.count(asks_for_settings), 1);
 }
 
 #[rstest]

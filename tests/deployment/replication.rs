@@ -66,7 +66,7 @@ fn set_shares_one_wait_and_its_round_trip() -> TestResult {
     });
     withheld.remove();
     join_thread(caller)?;
-    assert_eq!(proxy.count(named("WAIT")), 1);
+    assert_eq!(proxy.count(named("WAIT")), 2, "the releases share one too");
     Ok(())
 }
 

@@ -55,7 +55,8 @@ fn release_grants_the_lock_without_another_request<T: Topology>(
     guard.unlock().unwrap();
     drop(resume);
     join_thread(waiter).unwrap();
-    assert_eq!(proxy.count(named("WAIT")), 0);
+    // The claim's own `WAIT` was sent along with it, so this one has followed the release.
+    assert_eq!(proxy.count(named("WAIT")), T::COMMANDS - 1);
     assert_eq!(proxy.count(|r| kind.matches_script("acquire", "job", r)), 0);
     let (_, wakeups): (u64, Vec<String>) = query(&mut raw, "SCAN 0 COUNT 100 TYPE list");
     assert_eq!(wakeups, [""; 0]);

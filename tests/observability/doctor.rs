@@ -123,6 +123,16 @@ fn reports_a_connected_replica_that_does_not_acknowledge() {
     });
 }
 
+/// Its acknowledgments keep arriving, so `INFO` shows no lag.
+#[test]
+fn reports_a_replica_that_is_always_late() {
+    let servers = Replicated::start();
+    let client = client_with_long_timeouts(servers.node.builder());
+    let is_probe = |request: &Request| request.name() == "WAIT" && request.args[1] != b"0";
+    servers.proxy().once(is_probe, reply_with(":0"));
+    assert_eq!(severity(&client, "within a second"), Some(Advisory));
+}
+
 #[test]
 fn reports_missing_persistence_unless_restarts_are_quarantined() -> TestResult {
     let redis = ProxiedServer::start();
@@ -136,26 +146,22 @@ fn reports_missing_persistence_unless_restarts_are_quarantined() -> TestResult {
 }
 
 #[test]
-fn reports_replicas_unless_min_replicas_is_set() {
+fn reports_replicas_only_if_a_client_with_one_address_ignores_them() {
     let servers = Replicated::start();
-    let (primary, replica) = (servers.node.client(), servers.replica.client());
-    assert_eq!(severity(&replica, "is a replica"), Some(Unsafe));
-    assert_eq!(severity(&primary, "has replicas"), Some(Unsafe));
-    let acknowledged = client_with_long_timeouts(servers.node.builder().min_replicas(1));
-    assert_eq!(severity(&acknowledged, "has replicas"), None);
-}
-
-#[test]
-fn recommends_min_replicas_to_write_until_it_is_set() {
-    let servers = Replicated::start();
-    let client = client_with_long_timeouts(servers.node.builder());
-    let setting = "min-replicas-to-write 1";
-    let is_recommended = || findings(&client).iter().any(|f| f.remedy.contains(setting));
-    assert!(is_recommended());
-    query::<()>(&mut servers.connection(), &format!("CONFIG SET {setting}"));
-    assert!(!is_recommended());
-    // Replication is still asynchronous.
-    assert_eq!(severity(&client, "has replicas"), Some(Unsafe));
+    assert_eq!(
+        severity(&servers.replica.client(), "is a replica"),
+        Some(Unsafe)
+    );
+    // Requiring one replica does not keep another from being promoted, so that is no remedy.
+    let findings = findings(&client_with_long_timeouts(servers.node.builder()));
+    let text = format!("{findings:?}");
+    assert!(!text.contains("has replicas"), "{text}");
+    assert!(
+        !text.contains("min_replicas") && !text.contains("min-replicas"),
+        "{text}"
+    );
+    let careless = client_with_long_timeouts(servers.node.builder().min_replicas(0));
+    assert_eq!(severity(&careless, "has replicas"), Some(Unsafe));
 }
 
 #[test]
@@ -165,30 +171,12 @@ fn accepts_the_replica_of_a_client_that_waits_for_it() {
     let findings = findings(&client);
     assert!(!format!("{findings:?}").contains("min_replicas(1)"));
     assert_eq!(severity(&client, "has replicas"), None);
-    assert_eq!(severity(&client, "keep accepting writes"), None);
     // A quarantine would stop all acquires after each failover.
     let persistence = findings.iter().find(|f| f.remedy.contains("appendonly"));
     assert!(!persistence.unwrap().remedy.contains("quarantine"));
 
     let careless = client_with_long_timeouts(servers.builder().min_replicas(0));
     assert_eq!(severity(&careless, "has replicas"), Some(Unsafe));
-}
-
-#[test]
-fn advice_to_wait_for_a_replica_asks_for_a_spare_one() {
-    let servers = Replicated::start();
-    let findings = findings(&client_with_long_timeouts(servers.node.builder()));
-    let remedy = |text| {
-        &findings
-            .iter()
-            .find(|f| f.remedy.contains(text))
-            .unwrap()
-            .remedy
-    };
-    for setting in ["min_replicas(1)", "min-replicas-to-write 1"] {
-        let remedy = remedy(setting);
-        assert!(remedy.contains("at least two replicas"), "{remedy}");
-    }
 }
 
 #[test]

@@ -38,8 +38,16 @@ impl NodeChecks<'_> {
         for _ in 0..SAMPLES {
             match self.node.time_replicas(keys, self.backend.budget())? {
                 ReplicaTiming::Acknowledged(delay) => delays.push(delay),
-                // The checks of each replica say what is wrong with it.
                 ReplicaTiming::Unknown => return Ok(()),
+                ReplicaTiming::Unacknowledged => {
+                    self.report(
+                        Severity::Advisory,
+                        "has a listed replica that does not acknowledge writes within a second, so \
+                         every new client pauses, and promoting it can lose locks",
+                        "repair or remove that replica before the next failover",
+                    );
+                    return Ok(());
+                }
                 ReplicaTiming::CannotWait => {
                     self.report(
                         Severity::Unsafe,

@@ -8,7 +8,6 @@ use super::finding::{Finding, Severity};
 use super::node::NodeChecks;
 use super::online::working_replicas;
 use super::server::version;
-use crate::admin::is_cluster;
 use crate::backend::{Backend, TopologyKind};
 use crate::error::Remedy;
 
@@ -59,42 +58,15 @@ impl NodeChecks<'_> {
             0
         };
         let working = working_replicas(info).len() as u64;
-        let exempts_locks = exempts_scripts(version(info));
-        if exempts_locks {
+        if exempts_scripts(version(info)) {
             self.check_replicas_for_locks(working, 0);
             self.check_replicas_for_transactions(working, required_by_server);
         } else {
             self.check_replicas_for_locks(working, required_by_server);
         }
-        // Such a client notices by itself that a replica has been promoted.
-        if !has_replicas || self.backend.config.awaits_all_replicas {
-            return;
-        }
-        if self.backend.fails_over() {
+        if has_replicas && !self.backend.config.awaits_all_replicas {
             let remedy = "remove min_replicas(0), so that the client waits for them";
             self.suggest(Remedy::AwaitReplicas, problem, remedy);
-            return;
-        }
-        if self.backend.config.min_replicas == 0 {
-            let remedy = "run at least two replicas, and then use min_replicas(1) (with only one, \
-                          all locks expire while either server is down); also fence your writes";
-            self.suggest(Remedy::MinReplicas, problem, remedy);
-        }
-        if required_by_server == 0 && !is_cluster(info) {
-            let effect = if exempts_locks {
-                "(with only one, transactions fail while either server is down), which in this \
-                 version stops transactions but not locks"
-            } else {
-                "(with only one, no client can write while either server is down)"
-            };
-            self.report(
-                Severity::Advisory,
-                "would keep accepting writes after its replica is promoted",
-                &format!(
-                    "run at least two replicas, and then set min-replicas-to-write 1 on every \
-                     server {effect}"
-                ),
-            );
         }
     }
 

@@ -24,6 +24,8 @@ pub(crate) enum Capability {
     /// A change to a watched key aborts a transaction.
     Watch,
     Wait,
+    /// It answers `INFO`.
+    Info,
     /// It does not hang up on `HELLO`.
     Hello,
 }

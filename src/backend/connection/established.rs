@@ -113,10 +113,6 @@ impl Connection {
         self.endpoint.address()
     }
 
-    pub(crate) fn endpoint(&self) -> &Arc<Endpoint> {
-        &self.endpoint
-    }
-
     pub(crate) fn is_broken(&self) -> bool {
         self.is_broken
     }
@@ -579,10 +575,7 @@ mod tests {
         let connection =
             Connection::open(&endpoint, Counter::default(), timeouts.budget()).unwrap();
         assert!(connection.is_fresh());
-        connection
-            .endpoint()
-            .clock
-            .advance(Duration::from_secs(300));
+        connection.endpoint.clock.advance(Duration::from_secs(300));
         assert!(!connection.is_fresh());
     }
 }

@@ -15,7 +15,7 @@
 //!
 //! | Sign | A reply that the caller relies on | Any other |
 //! |---|---|---|
-//! | A *shortfall*: a promoted replica acknowledges no write | Is *held* until `replicas` has a verdict | Counts, but not what it says about the holder |
+//! | A *shortfall*: a promoted replica acknowledges no write | Is *held* until `replicas` has a verdict | Counts, but not what it says about the holder. A release or a rollback stays `unsettled` |
 //! | A stall, which `connection/health.rs` measures | If it is durable, is held until a failover would be known. Holding a grant would delay every call after any stall | Counts, but a release is repeated in the background |
 
 use std::sync::Arc;
@@ -24,12 +24,12 @@ use std::time::Instant;
 
 use super::hold::Hold;
 use super::replica_wait::Acks;
-use super::replicas::Replicas;
+use super::replicas::{Inquiry, Replicas};
 use crate::backend::budget::Budget;
 use crate::backend::connection::Term;
 use crate::backend::failure::Failure;
 use crate::error::Delivery;
-use crate::protocol::{AcquireReply, Command, Keys, Scope};
+use crate::protocol::{AcquireReply, Cleanup, Command, Keys, Scope};
 
 /// A reply that does not count yet. Its fields are private, so that nobody can use it regardless.
 #[must_use]
@@ -59,8 +59,13 @@ pub(crate) trait Operation {
 
     fn stakes(&self, reply: &Self::Reply) -> Stakes<'_>;
 
-    /// See [`Command::distrust`].
-    fn distrust(&self, _reply: &mut Self::Reply) {}
+    /// See [`Command::vet`].
+    fn vet(&self, _reply: &mut Self::Reply, _replicas: &Replicas) {}
+
+    /// See [`Command::repetition`].
+    fn repetition(&self, _reply: &Self::Reply) -> Option<Cleanup> {
+        None
+    }
 }
 
 impl<C: Command> Operation for C {
@@ -80,8 +85,12 @@ impl<C: Command> Operation for C {
         }
     }
 
-    fn distrust(&self, reply: &mut C::Reply) {
-        Command::distrust(self, reply);
+    fn vet(&self, reply: &mut C::Reply, replicas: &Replicas) {
+        Command::vet(self, reply, || replicas.source());
+    }
+
+    fn repetition(&self, reply: &C::Reply) -> Option<Cleanup> {
+        Command::repetition(self, reply)
     }
 }
 
@@ -119,19 +128,17 @@ impl<T> Reply<T> {
         };
         check()?;
 
-        let acks = match self.acks {
-            Some(Err(failure)) if stakes.replicas != Scope::None => return Err(failure),
-            Some(acks) => acks.ok(),
-            None => (stakes.replicas == Scope::All).then(Acks::none),
-        };
-        // A shortfall behind a mere refusal is reported too. A client that is only ever refused
-        // would otherwise keep waiting for a dead replica. A `WAIT` for the minimum shows none.
-        if let (Some(acks), Some(keys)) = (acks, stakes.written)
-            && stakes.replicas != Scope::Minimum
-            && let Some(inquiry) = replicas.report(self.term, keys, acks)
-            && stakes.replicas == Scope::All
+        if let Some(Err(failure)) = &self.acks
+            && stakes.replicas != Scope::None
         {
-            inquiry.await_verdict(hold)?;
+            return Err(failure.clone());
+        }
+        match self.notice_shortfall(operation, replicas) {
+            Some(inquiry) if stakes.replicas == Scope::All => inquiry.await_verdict(hold)?,
+            None if stakes.replicas == Scope::All => {
+                replicas.record_acknowledged(self.term, self.began_at)
+            }
+            _ => {}
         }
 
         if stakes.is_durable
@@ -142,11 +149,52 @@ impl<T> Reply<T> {
             primacy.refresh(primacy.config.timeouts.budget())?;
         }
 
-        if replicas.is_in_doubt() {
-            operation.distrust(&mut self.value);
-        }
+        operation.vet(&mut self.value, replicas);
         check()?;
+        self.leave_unsettled(operation, replicas);
         Ok(self.value)
+    }
+
+    /// Returns the inquiry into the write, if too few replicas have acknowledged it.
+    ///
+    /// There is one behind a mere refusal too. That is how waiters learn of a dead replica while they
+    /// wait, rather than one after another while each holds the lock.
+    pub(super) fn notice_shortfall(
+        &self,
+        operation: &impl Operation<Reply = T>,
+        replicas: &Arc<Replicas>,
+    ) -> Option<Arc<Inquiry>> {
+        let stakes = operation.stakes(&self.value);
+        let acks = match (&self.acks, stakes.replicas) {
+            // A `WAIT` for the minimum says nothing about the others.
+            (Some(Err(_)), _) | (_, Scope::Minimum) => return None,
+            (Some(Ok(acks)), _) => *acks,
+            (None, Scope::All) => Acks::none(),
+            (None, _) => return None,
+        };
+        let keys = stakes.written?;
+        (!replicas.suffice(self.term, acks))
+            .then(|| replicas.inquire(self.term, keys, acks.written_at))
+    }
+
+    /// Remembers a cleanup until the replicas are known to have it. If they have, they also have the
+    /// earlier ones.
+    fn leave_unsettled(&self, operation: &impl Operation<Reply = T>, replicas: &Arc<Replicas>) {
+        let acks = match self.acks {
+            Some(Ok(acks)) => acks,
+            _ => Acks::none(),
+        };
+        if replicas.expected(self.term) == Some(0) {
+            return;
+        }
+        let Some(cleanup) = operation.repetition(&self.value) else {
+            return;
+        };
+        if replicas.suffice(self.term, acks) {
+            return replicas.record_acknowledged(self.term, self.began_at);
+        }
+        let outlook = replicas.outlook(self.term, cleanup.keys().clone(), acks.written_at);
+        replicas.primacy.config.unsettled.add(cleanup, outlook);
     }
 }
 

@@ -34,13 +34,11 @@ pub(super) fn check(pool: &Pool, pooled: &mut Pooled, budget: Budget) -> Result<
     if !is_check_due(pool, pooled.managed.connection()?) {
         return Ok(());
     }
-    let Some(policy) = settings::evicting_policy(&settings::query(pool, pooled, budget)?) else {
+    let Some(risk) = settings::eviction_risk(&settings::query(pool, pooled, budget)?) else {
         return Ok(());
     };
     let address = pool.endpoint().address();
-    let message = format!(
-        "{address} has a memory limit and the maxmemory-policy {policy}, so it may evict locks"
-    );
+    let message = format!("{address} {risk}, so it may evict locks");
     let error = Error::new(ErrorKind::Unsupported, message).on_node(&address);
     Err(
         Failure::not_applied(error.suggesting(Remedy::Eviction, EVICTION_HINT))

@@ -31,7 +31,8 @@ impl Node {
         budget: Budget,
     ) -> Result<Reply<Option<Vec<u8>>>, Failure> {
         self.run_idempotent(budget, |connection| {
-            let mut commands = addressing.prefix();
+            let mut commands = redis::pipe();
+            addressing.prepare(&mut commands);
             commands.get(key);
             let value = match direct::send_all(connection, commands, budget)
                 .pop()

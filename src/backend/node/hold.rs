@@ -23,6 +23,13 @@ pub(crate) trait Hold {
     }
 }
 
+/// A hold that lasts for this long.
+impl Hold for Duration {
+    fn time_left(&self, waited: Duration) -> Duration {
+        self.saturating_sub(waited)
+    }
+}
+
 /// The hold of an ordinary request. Short timeouts say how soon the server answers, which must not
 /// make a verdict too late.
 impl Hold for Budget {

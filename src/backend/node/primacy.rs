@@ -18,12 +18,14 @@ pub(crate) struct Primacy {
 impl Primacy {
     /// Fails if the server of `term` is known to have been replaced. This performs no I/O.
     pub(crate) fn check(&self, term: Term) -> Result<(), Failure> {
-        let Some(authority) = &self.config.authority else {
-            return Ok(());
+        let is_primary = match &self.config.authority {
+            Some(authority) => authority
+                .upgrade()
+                .is_some_and(|it| it.is_primary(&self.endpoint)),
+            // Behind one address, only a client that waits for replicas looks out for failovers.
+            None if self.config.awaits_all_replicas => true,
+            None => return Ok(()),
         };
-        let is_primary = authority
-            .upgrade()
-            .is_some_and(|it| it.is_primary(&self.endpoint));
         if is_primary && term == self.endpoint.term() {
             return Ok(());
         }

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use redis::Value;
 
-use crate::backend::connection::{Capability, Endpoint};
+use super::primacy::Primacy;
+use crate::backend::connection::Capability;
 use crate::backend::failure::{Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind};
 
@@ -34,7 +35,7 @@ impl Acks {
 /// One `WAIT` command. It is never resent, because on a new socket it would succeed without
 /// confirming anything.
 pub(super) struct ReplicaWait {
-    pub(super) endpoint: Arc<Endpoint>,
+    pub(super) primacy: Arc<Primacy>,
     /// The number to wait for.
     pub(super) wanted: u32,
     /// The number below which the request fails.
@@ -60,7 +61,7 @@ impl ReplicaWait {
         written_at: Instant,
         reply: Result<Value, Failure>,
     ) -> Result<Acks, Failure> {
-        let endpoint = &self.endpoint;
+        let Primacy { endpoint, config } = &*self.primacy;
         let is_optional = self.required == 0;
         let count = match reply {
             Ok(Value::Int(count)) => count.try_into().unwrap_or(0),
@@ -74,8 +75,16 @@ impl ReplicaWait {
             }
             Err(failure) => return Err(failure.with_delivery(Delivery::MaybeApplied)),
         };
+        let delay = written_at.elapsed();
+        if count >= self.wanted && endpoint.health.finds_replica_slow(delay) {
+            config.reporter.warn(format!(
+                "a slow replica of {} adds {delay:.0?} to every acquire and commit; repair it or \
+                 move it closer; min_replicas(0) saves that time, but a failover can then lose locks",
+                endpoint.address()
+            ));
+        }
         if count >= self.required {
-            endpoint.health.record_replica_wait(written_at.elapsed());
+            endpoint.health.record_replica_wait(delay);
             return Ok(Acks { count, written_at });
         }
         let address = endpoint.address();

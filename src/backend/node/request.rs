@@ -66,6 +66,8 @@ pub(super) struct Request {
     pub(super) needs_eviction_check: bool,
     /// Whether the server delays the first reply on purpose, so that it says nothing about the link.
     pub(super) is_slow: bool,
+    /// Whether the first command is the question about the replicas.
+    pub(super) has_survey: bool,
     resend: Resend,
 
     // The remaining fields describe the latest attempt.
@@ -95,6 +97,7 @@ impl Request {
             needs_ping: false,
             needs_eviction_check: false,
             is_slow: false,
+            has_survey: false,
             resend: Resend::default(),
             since: Instant::now(),
             term: Term::default(),

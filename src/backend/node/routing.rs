@@ -3,7 +3,7 @@
 use super::Node;
 use super::confirmation::Reply;
 use super::multiplexer::{InFlight, Multiplexer, Outbox};
-use super::request::Request;
+use super::pool::{Pool, Pooled};
 use super::script;
 use crate::backend::budget::Budget;
 use crate::backend::failure::Failure;
@@ -18,13 +18,11 @@ pub(crate) enum Addressing {
 }
 
 impl Addressing {
-    /// Returns the commands that precede the request.
-    pub(super) fn prefix(self) -> redis::Pipeline {
-        let mut commands = redis::pipe();
+    /// Appends what has to precede the command that follows `commands`.
+    pub(super) fn prepare(self, commands: &mut redis::Pipeline) {
         if self == Self::Asking {
             commands.cmd("ASKING");
         }
-        commands
     }
 }
 
@@ -36,7 +34,7 @@ impl Node {
         command: &C,
         budget: Budget,
     ) -> Result<Reply<C::Reply>, Failure> {
-        let multiplexer = self.multiplexer_for(command, budget)?;
+        let multiplexer = self.multiplexer_for(command, false, budget)?;
         let is_renewal = multiplexer.scope == Scope::Minimum;
         let own_connection = match (addressing, command.lane()) {
             // `ASKING` applies only to the next command on its connection.
@@ -50,13 +48,14 @@ impl Node {
             // Joining a busy multiplexer shares its system calls and its `WAIT`. It also keeps a
             // rollback from overtaking an acquire there whose caller has given up, because that
             // acquire is outstanding until it has a reply or its socket is closed. One that has
-            // overtaken an acquire on another connection is repeated; see `Hazard::LateAcquire`.
-            _ if multiplexer.outstanding() > 0 => None,
+            // overtaken an acquire elsewhere, such as on the multiplexer that waits for replicas, is
+            // repeated; see `Hazard::LateAcquire`.
+            _ if multiplexer.is_worth_joining() => None,
             _ => self.pool.try_checkout(budget)?,
         };
         if let Some(pooled) = own_connection {
-            let mut request = Request::script(command, budget);
-            request.commands = addressing.prefix();
+            let mut request = script::request(command, &self.replicas, budget);
+            addressing.prepare(&mut request.commands);
             return script::execute(&self.pool, pooled, &self.replicas, command, request);
         }
         let term = self.endpoint.term();
@@ -74,7 +73,7 @@ impl Node {
         budget: Budget,
         outbox: &mut Outbox,
     ) -> Result<InFlight<C::Reply>, Failure> {
-        let multiplexer = self.multiplexer_for(command, budget)?;
+        let multiplexer = self.multiplexer_for(command, true, budget)?;
         Ok(multiplexer.begin(command.clone(), budget, outbox))
     }
 
@@ -82,23 +81,39 @@ impl Node {
     fn multiplexer_for(
         &self,
         command: &impl Command,
+        is_pipelined: bool,
         budget: Budget,
     ) -> Result<&Multiplexer, Failure> {
-        let is_renewal = command.lane() == Lane::Renewals;
         let needs_wait = match command.replication().scope() {
-            Scope::None => false,
-            Scope::Minimum => self.pool.config.min_replicas > 0 && !is_renewal,
+            // The multiplexer for renewals waits for the minimum by itself.
+            Scope::None | Scope::Minimum => false,
+            // A request that is alone gets its `WAIT` on a pooled connection, or not at all.
+            Scope::Optional => is_pipelined && self.replicas.are_awaited(),
             Scope::All => {
-                self.replicas.survey(&self.pool, budget)?;
+                self.replicas
+                    .survey(|| self.checkout_for_survey(is_pipelined, budget), budget)?;
                 self.replicas.are_awaited()
             }
         };
         Ok(if needs_wait {
             &self.replicated
-        } else if is_renewal {
+        } else if command.lane() == Lane::Renewals {
             &self.renewals
         } else {
             &self.requests
         })
+    }
+
+    /// Returns the connection that the request itself will take on a server without replicas, so that
+    /// a survey opens no other.
+    fn checkout_for_survey(
+        &self,
+        is_pipelined: bool,
+        budget: Budget,
+    ) -> Result<(&Pool, Pooled), Failure> {
+        if !is_pipelined && let Some(pooled) = self.pool.try_checkout(budget)? {
+            return Ok((&self.pool, pooled));
+        }
+        Ok((&self.requests.pool, self.requests.pool.checkout(budget)?))
     }
 }

@@ -4,13 +4,24 @@ use redis::Value;
 
 use super::confirmation::Reply;
 use super::pool::{Pool, Pooled};
-use super::replicas::Replicas;
+use super::replicas::{Replicas, question};
 use super::request::Request;
 use super::{direct, eviction};
+use crate::backend::budget::Budget;
 use crate::backend::connection::{Connection, Endpoint};
 use crate::backend::failure::Failure;
 use crate::error::{Delivery, Error, ErrorKind, KeyProblem};
-use crate::protocol::Command;
+use crate::protocol::{Command, Scope};
+
+/// Returns the request for `command`. If a survey of the `replicas` is due, it goes along.
+pub(super) fn request(command: &impl Command, replicas: &Replicas, budget: Budget) -> Request {
+    let mut request = Request::script(command, budget);
+    if command.replication().scope() == Scope::All && replicas.take_survey() {
+        request.commands.add_command(question());
+        request.has_survey = true;
+    }
+    request
+}
 
 /// Sends the `request` for `command` on the caller's thread, as often as that takes.
 pub(super) fn execute<C: Command>(
@@ -29,7 +40,7 @@ pub(super) fn execute<C: Command>(
             break;
         }
     }
-    let reply = conclude(pool.endpoint(), command, request);
+    let reply = conclude(replicas, command, request);
     match pooled.managed.connection() {
         Ok(connection) => connection.close_if_malformed(reply),
         Err(_) => reply,
@@ -68,11 +79,17 @@ pub(super) fn send(
 /// Returns the result of the finished `request` for `command`. If that is malformed, the caller
 /// must close the socket.
 pub(super) fn conclude<C: Command>(
-    endpoint: &Endpoint,
+    replicas: &Replicas,
     command: &C,
     mut request: Request,
 ) -> Result<Reply<C::Reply>, Failure> {
+    let endpoint = &replicas.primacy.endpoint;
     let reply = request.replies.pop().expect("the request has finished");
+    if request.has_survey
+        && let Some(answer) = request.replies.first()
+    {
+        replicas.record_answer(request.term, answer.as_ref().ok());
+    }
     let result = parse_reply(endpoint, command, reply);
     let value = resolve_retry(endpoint, command, request.earlier_delivery(), result)?;
     Ok(Reply::new(

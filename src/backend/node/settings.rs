@@ -20,19 +20,30 @@ pub(super) fn query(pool: &Pool, pooled: &mut Pooled, budget: Budget) -> Result<
     let info = query_if_allowed(pool, pooled, &redis::cmd("INFO"), budget)
         .map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
     let info = info.and_then(|info| redis::from_redis_value(info).ok());
-    let info = info.unwrap_or_else(|| InfoDict::new(""));
     let connection = pooled.managed.connection()?;
+    connection.record(Capability::Info, info.is_some());
+    let info = info.unwrap_or_else(|| InfoDict::new(""));
     let has_room = info.get("maxclients") >= Some(MANY_CLIENTS);
     connection.record(Capability::ManyClients, has_room);
-    if evicting_policy(&info).is_none() {
+    if eviction_risk(&info).is_none() {
         connection.record(Capability::KeepsKeys, true);
     }
     Ok(info)
 }
 
-/// Returns the policy by which the server may evict keys, if it may.
-pub(super) fn evicting_policy(info: &InfoDict) -> Option<String> {
-    let has_limit = info.get::<u64>("maxmemory") > Some(0);
-    let policy = info.get::<String>("maxmemory_policy");
-    policy.filter(|policy| has_limit && policy != "noeviction")
+/// Returns the sign that the server may evict keys, if there is one. Hosted servers can omit their
+/// memory limit, or their policy too.
+pub(super) fn eviction_risk(info: &InfoDict) -> Option<String> {
+    let Some(policy) = info.get::<String>("maxmemory_policy") else {
+        let has_evicted = info.get::<u64>("evicted_keys") > Some(0);
+        return has_evicted.then(|| "has evicted keys".into());
+    };
+    match info.get::<u64>("maxmemory") {
+        _ if policy == "noeviction" => None,
+        Some(0) => None,
+        Some(_) => Some(format!(
+            "has a memory limit and the maxmemory-policy {policy}"
+        )),
+        None => Some(format!("has the maxmemory-policy {policy}")),
+    }
 }

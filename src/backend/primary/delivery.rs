@@ -63,10 +63,11 @@ impl Primaries {
         command: &C,
         progress: Progress<'_, C::Reply>,
         budget: Budget,
+        hold: &dyn Hold,
     ) -> Result<C::Reply, Failure> {
-        match self.collect(command, progress, budget, &budget) {
+        match self.collect(command, progress, budget, hold) {
             ControlFlow::Break(result) => result,
-            ControlFlow::Continue(earlier) => self.send(command, earlier, budget, &budget),
+            ControlFlow::Continue(earlier) => self.send(command, earlier, budget, hold),
         }
     }
 

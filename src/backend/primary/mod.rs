@@ -31,7 +31,7 @@ use super::failure::{Cause, Failure};
 use super::follow_up::Hazard;
 #[cfg(feature = "serde")]
 use super::node::Get;
-use super::node::{Commit, Node, RoundTrips};
+use super::node::{Commit, Hold, Node, RoundTrips};
 use super::pipeline::{PendingReply, Pipeline};
 use super::store::{LockStore, TopologyKind};
 use crate::error::Result;
@@ -53,7 +53,17 @@ impl Primaries {
         command: &C,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        self.complete(command, Progress::default(), budget)
+        self.execute_with(command, budget, &budget)
+    }
+
+    /// Like [`execute`](Self::execute), but with a `hold` of the caller's.
+    pub(super) fn execute_with<C: Command>(
+        &self,
+        command: &C,
+        budget: Budget,
+        hold: &dyn Hold,
+    ) -> Result<C::Reply, Failure> {
+        self.complete(command, Progress::default(), budget, hold)
     }
 
     /// Like [`execute`](Self::execute), but as part of a `pipeline`.
@@ -64,7 +74,7 @@ impl Primaries {
         pipeline: &mut Pipeline,
     ) -> PendingReply<'_, C::Reply> {
         let progress = self.start(&command, budget, pipeline);
-        Box::new(move |budget| self.complete(&command, progress, budget))
+        Box::new(move |budget| self.complete(&command, progress, budget, &budget))
     }
 
     /// Makes one attempt at a fenced transaction.
@@ -98,7 +108,7 @@ impl Primaries {
         progress: Progress<'_, Ownership>,
         budget: Budget,
     ) -> Result<Ownership, Failure> {
-        let failure = match self.complete(release, progress, budget) {
+        let failure = match self.complete(release, progress, budget, &budget) {
             Err(failure) if self.needs_single_keys(&release.keys, &failure) => failure,
             result => return result,
         };
@@ -115,7 +125,7 @@ impl Primaries {
             self.execute(&step, budget)?;
         }
         let progress = Progress::Unsent(failure.delivery);
-        self.complete(&release.lock_key_only(), progress, budget)
+        self.complete(&release.lock_key_only(), progress, budget, &budget)
     }
 
     /// Whether `failure` says that a cluster is migrating `keys`, and they can be used one by one.
@@ -167,11 +177,11 @@ impl LockStore for Primaries {
     }
 
     /// Renews a lease. An exclusive lock needs only its own key for that during a migration.
-    fn renew(&self, renew: &Renew, budget: Budget) -> Result<Ownership, Failure> {
-        match self.execute(renew, budget) {
+    fn renew(&self, renew: &Renew, budget: Budget, hold: &dyn Hold) -> Result<Ownership, Failure> {
+        match self.execute_with(renew, budget, hold) {
             Err(failure) if self.needs_single_keys(&renew.keys, &failure) => {
                 let progress = Progress::Unsent(failure.delivery);
-                self.complete(&renew.lock_key_only(), progress, budget)
+                self.complete(&renew.lock_key_only(), progress, budget, hold)
             }
             result => result,
         }
@@ -297,7 +307,11 @@ impl CleanupTarget for Primaries {
         // The failure that deferred this cleanup may have been the start of a failover, so the lock
         // could reappear on the new primary. A delayed acquire could also recreate it, but
         // `Failover` lasts longer than `LateAcquire`, and so covers both.
-        if self.fails_over() {
+        let is_replicated = || {
+            self.cached_primary(cleanup.keys())
+                .is_some_and(|node| node.replicas.are_awaited())
+        };
+        if self.fails_over() || is_replicated() {
             return Hazard::Failover;
         }
         match cleanup {

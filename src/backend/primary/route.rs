@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::cluster::Destination;
 use super::{Cluster, Primaries, Sentinel};
 use crate::backend::budget::Budget;
-use crate::backend::failure::Failure;
+use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::{Addressing, Node};
 use crate::error::Delivery;
 use crate::protocol::{Command, Keys, PrimaryCheck};
@@ -98,7 +98,9 @@ impl Route<'_> {
     /// for the primary again, and resend the request.
     pub(super) fn record(&self, failure: Option<&Failure>) -> bool {
         let may_have_moved = match &self.target {
-            Target::Standalone(_) => false,
+            Target::Standalone(_) => {
+                failure.is_some_and(|failure| failure.cause == Cause::Replaced)
+            }
             Target::Sentinel(sentinel) => sentinel.record(failure),
             Target::Cluster(cluster, destination) => cluster.record(destination, failure),
         };

@@ -100,6 +100,12 @@ impl Call {
         self.cutoff.get()
     }
 
+    /// Moves the cutoff as an answer does, and returns it.
+    pub(super) fn extend_cutoff(&self) -> Option<Instant> {
+        self.cutoff.extend(Instant::now());
+        self.cutoff()
+    }
+
     /// Calls `send` with as much of `limit` as the cutoff allows. An answer moves the cutoff.
     pub(super) fn request<T, E>(
         &self,
@@ -107,7 +113,7 @@ impl Call {
         send: impl FnOnce(Budget) -> Result<T, E>,
     ) -> Result<T, E> {
         let answer = send(limit.capped_at(self.cutoff()))?;
-        self.cutoff.extend(Instant::now());
+        self.extend_cutoff();
         Ok(answer)
     }
 
@@ -160,7 +166,9 @@ impl Call {
         }
         let setback = match (failure.delivery, &failure.cause) {
             (Delivery::NotApplied, _) => Setback::Rejected,
-            (Delivery::MaybeApplied, Cause::Disconnected) => Setback::Disconnected,
+            (Delivery::MaybeApplied, Cause::Disconnected | Cause::Replaced) => {
+                Setback::Disconnected
+            }
             (Delivery::MaybeApplied, _) => Setback::Indeterminate,
         };
         self.seen.borrow_mut().on_failure(failure, Instant::now());

@@ -13,7 +13,7 @@ use crate::backend::{Failure, Hold};
 use crate::error::Delivery;
 use crate::protocol::{Ownership, Renew};
 use crate::raw::client::ClientInner;
-use crate::timing::MAX_REPLICA_LAG;
+use crate::timing::{MAX_REPLICA_LAG, MAX_VERDICT_WAIT};
 use crate::util::clock::BootTime;
 use crate::util::signal::Signal;
 
@@ -22,7 +22,6 @@ pub(super) struct HeldGrant<'a> {
     client: &'a ClientInner,
     call: &'a Call,
     renew: Renew,
-    give_up_at: Option<Instant>,
     /// When the attempt or the latest renewal was sent.
     leased_at: Cell<BootTime>,
     /// When the hold began, if it has.
@@ -36,20 +35,23 @@ impl<'a> HeldGrant<'a> {
         call: &'a Call,
         renew: Renew,
         sent_at: BootTime,
-        give_up_at: Option<Instant>,
     ) -> Self {
         Self {
             client,
             call,
             renew,
-            give_up_at,
             leased_at: Cell::new(sent_at),
             held_since: Cell::new(None),
         }
     }
 
-    pub(super) fn was_held(&self) -> bool {
-        self.held_since.get().is_some()
+    pub(super) fn held_since(&self) -> Option<Instant> {
+        self.held_since.get()
+    }
+
+    /// Notes that the grant has waited behind another of its set, which was held `since` then.
+    pub(super) fn inherit(&self, since: Option<Instant>) {
+        self.held_since.set(since.or(self.held_since.get()));
     }
 
     /// Returns when the lease of a confirmed grant begins. After a failure, it needs a rollback.
@@ -73,8 +75,8 @@ impl<'a> HeldGrant<'a> {
             ..self.renew.clone()
         };
         let sent_at = self.client.context.clock.now();
-        let send = |budget| backend.store().renew(&renew, budget);
-        let failure = match self.call.request(backend.budget(), send) {
+        let budget = backend.budget();
+        let failure = match backend.store().renew(&renew, budget, &budget) {
             Ok(Ownership::Held) => {
                 self.leased_at.set(sent_at);
                 return Ok(());
@@ -87,9 +89,13 @@ impl<'a> HeldGrant<'a> {
 }
 
 impl Hold for HeldGrant<'_> {
-    fn time_left(&self, _: Duration) -> Duration {
-        let left = |at: Instant| at.saturating_duration_since(Instant::now());
-        self.give_up_at.map_or(Duration::MAX, left)
+    /// A timeout limits only the wait for other holders. If it ended this one, a replica would make a
+    /// free lock look busy.
+    fn time_left(&self, waited: Duration) -> Duration {
+        match self.call.cutoff() {
+            Some(_) => MAX_VERDICT_WAIT.time_left(waited),
+            None => Duration::MAX,
+        }
     }
 
     fn cancellations(&self) -> &[Arc<Signal>] {

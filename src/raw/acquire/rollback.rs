@@ -59,6 +59,7 @@ impl Drop for Rollbacks<'_> {
                 self.client.background.submit(leftover.rollback, None);
             }
         }
+        self.client.background.watch();
     }
 }
 

@@ -101,6 +101,11 @@ impl Iterator for Round<'_> {
         self.call.seen.take();
         self.cutoff = self.call.cutoff();
         let result = waiter.acquire(|| self.before_retry());
+        self.cutoff = waiter.cutoff;
+        // The later grants have aged during a hold, and need the same renewal.
+        if let Some(next) = self.waiters.front_mut() {
+            next.held_since = waiter.held_since;
+        }
         if result.is_err() {
             self.failed = waiter.leftover();
         }

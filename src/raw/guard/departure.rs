@@ -1,4 +1,4 @@
-//! Makes a client's last guard wait for the releases that are being retried in the background.
+//! Makes a client's last guard wait for the releases that are unsettled, or being retried.
 //!
 //! The program may end after its last guard, and the worker with it. If every guard waited, an
 //! outage would cost a timeout for each, while the other leases ran out. Waiting when the client is
@@ -8,9 +8,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
 use crate::raw::client::ClientInner;
+use crate::timing::MAX_VERDICT_WAIT;
+use crate::util::counter::{Counted, wait_until};
 
-/// The end of a guard. If no other guard is left, dropping this gives the retries one I/O timeout,
-/// whether they are its own or those of an earlier guard.
+/// The end of a guard. If no other guard is left, dropping this waits until a failover cannot undo
+/// the releases, and gives the retries one I/O timeout, whether they are its own or those of an
+/// earlier guard.
 ///
 /// Every release contains one, so a new way to end a guard cannot forget that wait.
 pub(super) struct Departure<'a> {
@@ -18,6 +21,7 @@ pub(super) struct Departure<'a> {
     /// Whether this guard has left its release to the background.
     pub(super) is_retried: bool,
     cutoff: Option<Instant>,
+    counted: Option<Counted>,
 }
 
 impl<'a> Departure<'a> {
@@ -26,6 +30,7 @@ impl<'a> Departure<'a> {
             client,
             is_retried: false,
             cutoff: None,
+            counted: Some(client.departures.add()),
         }
     }
 
@@ -40,13 +45,23 @@ impl Drop for Departure<'_> {
         let client = self.client;
         // The flag is set before the count is read, so a guard that ends later cannot miss it.
         client.has_retries.fetch_or(self.is_retried, SeqCst);
-        if client.guards.get() > 0 {
+        drop(self.counted.take());
+        // After a fork, the worker belongs to the parent.
+        if client.guards.get() > 0 || client.context.is_forked() {
             return;
         }
+        // A release that is still on its way will do this, and its `WAIT` may settle the others.
+        if client.departures.get() == 0 {
+            let now = Instant::now();
+            let left = self.cutoff.map(|at| at.saturating_duration_since(now));
+            let timeout = left.map_or(MAX_VERDICT_WAIT, |left| left.min(MAX_VERDICT_WAIT));
+            wait_until(timeout, || client.background.settle(now));
+            client
+                .has_retries
+                .fetch_or(client.background.take_undone(), SeqCst);
+        }
         // Two guards that leave together may both get here, and only one of them finds the flag.
-        let has_retries = client.has_retries.swap(false, SeqCst) || self.is_retried;
-        // After a fork, the worker belongs to the parent.
-        if !has_retries || client.context.is_forked() {
+        if !(client.has_retries.swap(false, SeqCst) || self.is_retried) {
             return;
         }
         let budget = client.backend.budget().capped_at(self.cutoff);

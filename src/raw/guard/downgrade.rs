@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use super::RawGuard;
 use super::departure::Departure;
 use super::verdict::interpret;
-use crate::backend::{FollowUp, Hazard};
+use crate::backend::{FollowUp, Hazard, Hold};
 use crate::error::{LossReason, Result};
 use crate::protocol::{Downgrade, Holder, Mode, Owner};
+use crate::raw::lease::HeldLease;
 use crate::raw::request::Acquisition;
 
 impl RawGuard {
@@ -74,11 +75,12 @@ impl RawGuard {
             writer: state.owner(),
             reader: reader.clone(),
         };
-        let reply = release
-            .join_watchdog(Duration::ZERO)
-            .and_then(|()| client.backend.execute(&command, budget));
+        let send = |budget, hold: &dyn Hold| client.backend.execute_with(&command, budget, hold);
+        let reply = release.join_watchdog(Duration::ZERO).and_then(|()| {
+            HeldLease::new(&client.backend, &state, reader.owner).send(budget, send)
+        });
         let has_failed = reply.is_err();
-        // A downgrade is not a cleanup, and is not repeated after a failover.
+        // A downgrade has waited for the replicas, so it needs no repetition.
         let revoked = || Some(state.lost(LossReason::Revoked));
         let mut verdict = interpret(reply, Hazard::None, revoked);
         if has_failed {

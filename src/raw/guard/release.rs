@@ -184,6 +184,9 @@ impl<'a> PendingRelease<'a> {
             Ok(()) if self.try_hand_off() => Ok(Ownership::Held),
             Ok(()) if budget.remaining().is_zero() => Err(self.unresponsive()),
             Ok(()) => {
+                if let Cleanup::Release(release) = &mut self.command {
+                    release.is_last = guard.client.guards.get() == 0;
+                }
                 let store = guard.client.backend.store();
                 return Script::Sent(store.begin_cleanup(&self.command, budget, pipeline));
             }
@@ -250,6 +253,7 @@ impl<'a> PendingRelease<'a> {
             let unjoined = self.watchdog.map(|watchdog| watchdog.thread);
             client.background.submit(self.command, unjoined);
         }
+        client.background.watch();
         let about = |error: Error| error.about(lease.subject());
         verdict.confirmation = verdict.confirmation.map_err(about);
         verdict.result = verdict.result.map_err(about);

@@ -297,11 +297,15 @@ impl LeaseState {
         // A reply that arrives after the old deadline must not revive the lease, even if no other
         // thread has noticed the expiry yet.
         self.check_with(report_loss)?;
-        // Two threads can extend a lease at once, and handle their replies in either order. The
-        // server keeps the later expiry, so the client keeps the later deadline.
+        self.apply(extension);
+        Ok(())
+    }
+
+    /// Two threads can extend a lease at once, and handle their replies in either order. The server
+    /// keeps the later expiry, so the client keeps the later deadline.
+    pub(super) fn apply(&self, extension: Extension) {
         self.deadline.raise(extension.deadline);
         self.confirmed_at.raise(extension.sent_at);
-        Ok(())
     }
 
     /// Fails once the lease has ended or passed its deadline, whatever the server replies later.

@@ -198,7 +198,7 @@ pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>, report_loss: Report)
     };
     let ownership = backend
         .store()
-        .renew(&renew, budget)
+        .renew(&renew, budget, &budget)
         .inspect_err(|failure| {
             // A renewal that was withdrawn has not failed.
             if !stop.is_sent() {

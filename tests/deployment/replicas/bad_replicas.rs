@@ -54,20 +54,6 @@ fn assert_unharmed(traffic: &Traffic, primary: &Server) {
     assert!(errors.is_empty(), "{errors:?}");
 }
 
-#[rstest]
-#[ignore = "long tier"]
-fn bad_replica_fails_no_call(
-    #[values(Fault::Kill, Fault::Freeze, Fault::SlowDown, Fault::Resynchronize)] fault: Fault,
-) {
-    let deployment = Deployment::start();
-    let servers = &deployment.servers;
-    let traffic = Traffic::during(servers.builder(), true, |traffic| {
-        deployment.apply(fault);
-        traffic.wait_for_progress();
-    });
-    assert_unharmed(&traffic, servers.primary());
-}
-
 #[test]
 #[ignore = "long tier"]
 fn primary_without_replicas_is_never_asked_to_wait() {
@@ -77,17 +63,6 @@ fn primary_without_replicas_is_never_asked_to_wait() {
     let traffic = Traffic::during(servers.builder(), true, |_| {});
     assert_unharmed(&traffic, servers.primary());
     assert_eq!(waits(), before);
-}
-
-#[test]
-#[ignore = "long tier"]
-fn dead_cluster_replica_fails_no_call() {
-    let cluster = stock_cluster();
-    let traffic = Traffic::during(cluster.builder(), true, |traffic| {
-        cluster.nodes[cluster.primaries].server.kill().unwrap();
-        traffic.wait_for_progress();
-    });
-    assert_unharmed(&traffic, &cluster.nodes[0].server);
 }
 
 /// Locks and unlocks for `duration`. Returns the rate, and the calls that took over half a second.

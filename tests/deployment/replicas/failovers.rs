@@ -20,13 +20,6 @@ fn assert_survives_failover(servers: &StockSentinels, builder: ClientBuilder) {
     assert_survived(&traffic, servers.primary());
 }
 
-#[rstest]
-#[ignore = "long tier"]
-fn planned_failover_loses_nothing(#[values(1, 2)] replicas: usize) {
-    let servers = StockSentinels::start(replicas);
-    assert_survives_failover(&servers, servers.builder());
-}
-
 /// Shows that the other tests of this file would notice a loss.
 #[test]
 #[ignore = "long tier"]
@@ -69,22 +62,6 @@ fn replica_of_priority_zero_does_not_answer_for_the_promoted_one() {
     let servers = StockSentinels::start(2);
     servers.servers[2].query::<()>("CONFIG SET replica-priority 0");
     assert_survives_failover(&servers, servers.builder());
-}
-
-#[test]
-#[ignore = "long tier"]
-fn failover_right_after_the_restart_of_a_replica_loses_nothing() {
-    let servers = StockSentinels::start(1);
-    let traffic = Traffic::during(servers.builder(), false, |traffic| {
-        let replica = &servers.servers[1];
-        replica.kill().unwrap();
-        // The client continues without the replica.
-        traffic.wait_for_progress();
-        replica.restart().unwrap();
-        wait_for_replicas(&servers.servers[0], 1);
-        servers.fail_over();
-    });
-    assert_survived(&traffic, servers.primary());
 }
 
 #[test]

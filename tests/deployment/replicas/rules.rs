@@ -73,7 +73,7 @@ fn commit(guard: &leasehold::MutexGuard) -> leasehold::Result<()> {
 }
 
 #[test]
-fn only_grants_extensions_commits_and_completions_wait() -> TestResult {
+fn only_what_a_caller_relies_on_and_the_last_release_wait() -> TestResult {
     let servers = Deployment::start();
     let client = servers.client();
     let mutex = client.mutex("fixed").with_options(fixed_lease(secs(600)));
@@ -83,14 +83,35 @@ fn only_grants_extensions_commits_and_completions_wait() -> TestResult {
     assert_eq!(servers.waits(), 2);
     commit(&guard)?;
     assert_eq!(servers.waits(), 3);
-    guard.unlock()?;
-    let writer = client.rw_lock("rw").with_ttl(secs(3)).write()?;
-    let reader = writer.downgrade()?;
+    let reader = client
+        .rw_lock("rw")
+        .with_ttl(secs(3))
+        .write()?
+        .downgrade()?;
+    assert_eq!(servers.waits(), 5);
     wait_for_renewals(&client, 1);
     drop(reader);
-    assert_eq!(servers.waits(), 4);
+    assert_eq!(servers.waits(), 5);
     client.job("job").run(|_| Ok::<_, Error>(()))?;
-    assert_eq!(servers.waits(), 6);
+    assert_eq!(servers.waits(), 7);
+    guard.unlock()?;
+    assert_eq!(servers.waits(), 8);
+    Ok(())
+}
+
+/// Otherwise, each round would need a probe.
+#[test]
+fn last_release_settles_the_earlier_ones() -> TestResult {
+    let servers = Deployment::start();
+    let client = servers.client();
+    repeat_if_missed("both releases precede the worker's review", || {
+        let guards = ["a", "b"].map(|name| client.mutex(name).lock().unwrap());
+        let probes = servers.proxy.count(is_probe);
+        let start = Instant::now();
+        drop(guards);
+        assert!(client.flush(TIMEOUT));
+        (start.elapsed() < ms(400)).then(|| assert_eq!(servers.proxy.count(is_probe), probes))
+    });
     Ok(())
 }
 
@@ -150,7 +171,7 @@ fn either_list_of_replicas_is_enough(#[values(false, true)] only_announced: bool
     } else {
         servers.forbid_listing_replicas();
     }
-    probe(&servers.client(), "job")?;
+    let _guard = servers.client().mutex("job").lock()?;
     assert_eq!(servers.waits(), 1);
     Ok(())
 }
@@ -336,7 +357,10 @@ fn redirect_of_the_probe_does_not_repeat_a_commit() -> TestResult {
         "-MOVED {} 127.0.0.1:{direct}",
         cluster.slot("job")
     ));
-    let redirect = primary.proxy.once(named("SET"), moved);
+    let redirect = primary.proxy.once(
+        |request: &Request| request.name() == "EVAL" && request.contains("probe"),
+        moved,
+    );
     let result = guard.transaction::<()>(redis::pipe().incr("{job}:count", 1));
     assert_eq!(redirect.hits(), 1);
     assert_eq!(primary.query::<u32>("GET {job}:count"), 1);
@@ -355,7 +379,7 @@ fn set_shares_one_wait_and_its_round_trip() -> TestResult {
     });
     withheld.remove();
     join_thread(caller)?;
-    assert_eq!(servers.waits(), 1);
+    assert_eq!(servers.waits(), 2, "the releases share one too");
     Ok(())
 }
 

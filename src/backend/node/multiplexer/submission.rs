@@ -7,9 +7,9 @@ use std::borrow::{Borrow, BorrowMut};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::backend::connection::Endpoint;
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::confirmation::Reply;
+use crate::backend::node::replicas::Replicas;
 use crate::backend::node::request::Request;
 use crate::backend::node::script;
 use crate::error::Delivery;
@@ -52,7 +52,7 @@ pub(super) struct Submission {
 }
 
 /// Reports the result, and returns whether the reply had the right shape.
-type OnReply = Box<dyn FnOnce(Request, &Endpoint) -> bool + Send>;
+type OnReply = Box<dyn FnOnce(Request, &Replicas) -> bool + Send>;
 
 impl Borrow<Request> for Submission {
     fn borrow(&self) -> &Request {
@@ -84,8 +84,8 @@ impl Submission {
             lane,
             owner: command.owner().map(Owner::without_attempt),
             withdrawn: command.withdrawn(),
-            on_reply: Box::new(move |request, endpoint| {
-                let result = script::conclude(endpoint, &command, request);
+            on_reply: Box::new(move |request, replicas| {
+                let result = script::conclude(replicas, &command, request);
                 let is_malformed =
                     matches!(&result, Err(failure) if failure.cause == Cause::Malformed);
                 report(&command, result);
@@ -95,19 +95,20 @@ impl Submission {
     }
 
     /// Reports the result of the latest attempt. Returns `false` if its reply had the wrong shape.
-    pub(super) fn finish(self, endpoint: &Endpoint) -> bool {
-        (self.on_reply)(self.request, endpoint)
+    pub(super) fn finish(self, replicas: &Replicas) -> bool {
+        (self.on_reply)(self.request, replicas)
     }
 
     /// Fails a request that is not going to be written.
-    pub(super) fn fail(mut self, endpoint: &Endpoint, failure: Failure) {
+    pub(super) fn fail(mut self, replicas: &Replicas, failure: Failure) {
         self.request.fail(failure);
-        self.finish(endpoint);
+        self.finish(replicas);
     }
 
     /// Like [`fail`](Self::fail), for one that nobody needs any longer.
-    pub(super) fn discard(self, endpoint: &Endpoint) {
-        self.fail(endpoint, endpoint.timed_out(Delivery::NotApplied));
+    pub(super) fn discard(self, replicas: &Replicas) {
+        let failure = replicas.primacy.endpoint.timed_out(Delivery::NotApplied);
+        self.fail(replicas, failure);
     }
 
     /// Whether the request is still worth writing. A cleanup always is.
@@ -122,7 +123,7 @@ impl Submission {
         !is_withdrawn && !self.request.budget.remaining().is_zero()
     }
 
-    /// Whether this is a watchdog's renewal, or `doctor`'s imitation of one. No other request has a
+    /// Whether this is a routine renewal: a watchdog's, or one like it. No other request has a
     /// signal that withdraws it.
     pub(super) fn is_from_watchdog(&self) -> bool {
         self.withdrawn.is_some()

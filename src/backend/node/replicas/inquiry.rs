@@ -16,11 +16,28 @@ pub(crate) struct Inquiry {
     /// When the primary had applied the first write that this is about.
     pub(super) written_at: Instant,
     pub(super) address: Arc<str>,
+    /// When the prober began, which is before it wrote its probe.
+    pub(super) began_at: OnceLock<Instant>,
     pub(super) verdict: OnceLock<Result<(), Failure>>,
     pub(super) ended: Signal,
 }
 
 impl Inquiry {
+    /// Whether the verdict also holds for a write in `term` that was applied by `written_at`.
+    pub(super) fn covers(&self, term: Term, written_at: Instant) -> bool {
+        self.term == term && self.began_at.get().is_none_or(|at| written_at < *at)
+    }
+
+    /// Returns whether the caller is the first to begin, and so has to [`end`](Self::end) it.
+    pub(super) fn begin(&self) -> bool {
+        self.began_at.set(Instant::now()).is_ok()
+    }
+
+    pub(super) fn end(&self, verdict: Result<(), Failure>) {
+        let _ = self.verdict.set(verdict);
+        self.ended.send();
+    }
+
     /// Waits for the verdict, for as long as `hold` allows.
     pub(crate) fn await_verdict(&self, hold: &dyn Hold) -> Result<(), Failure> {
         let began_at = Instant::now();

@@ -7,7 +7,7 @@
 //! 1. It writes a key and waits for the replicas for a whole second, which is a *probe*. They apply
 //!    writes in order, so if all of them acknowledge it, they have the callers' writes too.
 //! 2. Otherwise, it waits until a failover would be known. If there has been none, and the primary
-//!    still answers, the missing replicas are left behind and the replies count.
+//!    still answers, the replies count. The replicas that have not caught up by then are left behind.
 //!
 //! Only step 2 lowers the number of replicas to expect. A caller's own `WAIT` may be too brief to
 //! prove anything, and the caller may give up before the inquiry has ended.
@@ -16,7 +16,6 @@
 //! ends as soon as one more acknowledges, which matters because an operator who has restarted a
 //! replica may promote it the moment that it has caught up.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,201 +24,230 @@ use parking_lot::Mutex;
 
 use super::Replicas;
 use super::inquiry::Inquiry;
+use crate::backend::budget::Budget;
 use crate::backend::connection::{Capability, Connection, Term};
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::pool::Pooled;
-use crate::backend::node::replica_wait::Acks;
 use crate::error::{Delivery, Error};
 use crate::protocol::Keys;
 use crate::timing::{FAILOVER_DELAY, MAX_REPLICA_LAG};
+use crate::util::counter::Counter;
 use crate::util::signal::Signal;
 use crate::util::worker::{Inbox, Worker, recv_parked};
 
 /// How often an inquiry asks who the primary is, so that a failover ends it early.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How often the prober asks whether the replicas that it has left behind are still announced.
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(10);
+
 pub(super) struct Prober {
-    worker: Worker<Arc<Inquiry>>,
-    /// The inquiry that callers can still join, because its probe has not been written yet.
-    next: Mutex<Option<Arc<Inquiry>>>,
-    /// The number of inquiries that have no verdict yet.
-    undecided: AtomicUsize,
+    /// Each message says that there is a new inquiry.
+    worker: Worker<()>,
+    /// The inquiries that have no verdict and the latest that has one, oldest first.
+    inquiries: Mutex<Vec<Arc<Inquiry>>>,
 }
 
 impl Prober {
     pub(super) fn new() -> Self {
         Self {
-            worker: Worker::new("leasehold-sync"),
-            next: Mutex::default(),
-            undecided: AtomicUsize::new(0),
+            worker: Worker::new("leasehold-sync").with_capacity(1),
+            inquiries: Mutex::default(),
         }
+    }
+
+    /// Whether a replica may have been promoted, so that the primary's latest grants are void.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.inquiries
+            .lock()
+            .iter()
+            .any(|inquiry| !inquiry.ended.is_sent())
+    }
+
+    /// Begins the next inquiry, if there is one.
+    fn begin_next(&self) -> Option<Arc<Inquiry>> {
+        self.inquiries
+            .lock()
+            .iter()
+            .find(|inquiry| inquiry.begin())
+            .cloned()
+    }
+
+    fn end(&self, inquiry: &Inquiry, verdict: Result<(), Failure>) {
+        self.inquiries.lock().retain(|other| !other.ended.is_sent());
+        inquiry.end(verdict);
     }
 }
 
 impl Replicas {
-    /// Returns the inquiry into a write to `keys` in `term`, unless it has all the `acks` it needs.
-    pub(in crate::backend::node) fn report(
+    /// Returns the inquiry into a write to `keys`, which the primary of `term` had applied by
+    /// `written_at`. The writes of a set share one, even if they are reported one after another.
+    pub(in crate::backend::node) fn inquire(
         self: &Arc<Self>,
         term: Term,
         keys: &Keys,
-        acks: Acks,
-    ) -> Option<Arc<Inquiry>> {
-        if self
-            .expected(term)
-            .is_some_and(|expected| acks.count >= expected)
-        {
-            return None;
+        written_at: Instant,
+    ) -> Arc<Inquiry> {
+        let mut inquiries = self.prober.inquiries.lock();
+        if let Some(inquiry) = inquiries.iter().find(|it| it.covers(term, written_at)) {
+            return inquiry.clone();
         }
-        let Prober {
-            worker,
-            next,
-            undecided,
-        } = &self.prober;
-        let mut next = next.lock();
-        let inquiry = match &*next {
-            Some(inquiry) if inquiry.term == term => inquiry.clone(),
-            _ => {
-                let inquiry = Arc::new(Inquiry {
-                    term,
-                    key: keys.probe(),
-                    written_at: acks.written_at,
-                    address: self.pool.endpoint().address(),
-                    verdict: OnceLock::new(),
-                    ended: Signal::default(),
-                });
-                undecided.fetch_add(1, Ordering::SeqCst);
-                let _ = worker.sender().send(inquiry.clone());
-                next.insert(inquiry).clone()
-            }
-        };
-        drop(next);
+        let inquiry = Arc::new(Inquiry {
+            term,
+            key: keys.probe(),
+            written_at,
+            address: self.pool.endpoint().address(),
+            began_at: OnceLock::new(),
+            verdict: OnceLock::new(),
+            ended: Signal::default(),
+        });
+        inquiries.push(inquiry.clone());
+        drop(inquiries);
+
+        let worker = &self.prober.worker;
+        let _ = worker.sender().try_send(());
         let replicas = Arc::downgrade(self);
-        if let Err(error) = worker.start(move |inbox| run(&replicas, &inbox)) {
-            let _ = inquiry.verdict.set(Err(Failure::maybe_applied(error)));
-            inquiry.ended.send();
+        if let Err(error) = worker.start(move |inbox| run(&replicas, &inbox))
+            && inquiry.begin()
+        {
+            self.prober
+                .end(&inquiry, Err(Failure::maybe_applied(error)));
         }
-        Some(inquiry)
-    }
-
-    fn run_inquiry(&self, inquiry: &Arc<Inquiry>) {
-        // A write that is reported from now on may follow the probe, so it needs another inquiry.
-        let mut next = self.prober.next.lock();
-        next.take_if(|next| Arc::ptr_eq(next, inquiry));
-        drop(next);
-        let verdict = self.judge(inquiry).map_err(as_lost_reply);
-        let _ = inquiry.verdict.set(verdict);
-        self.prober.undecided.fetch_sub(1, Ordering::SeqCst);
-        inquiry.ended.send();
-    }
-
-    /// Whether a replica may have been promoted, so that this primary's latest grants are void.
-    pub(crate) fn is_in_doubt(&self) -> bool {
-        self.prober.undecided.load(Ordering::SeqCst) > 0
+        inquiry
     }
 
     fn judge(&self, inquiry: &Inquiry) -> Result<(), Failure> {
-        let mut pooled = self.connect()?;
-        let state = self.state(inquiry.term).ok_or_else(|| self.replaced())?;
-        let listed = state.tally.expected();
-        drop(state);
-        let expected = self.expected(inquiry.term).unwrap_or(listed);
+        let mut pooled = self.connect(inquiry.term)?;
+        let expected = self.expected(inquiry.term).ok_or_else(|| self.replaced())?;
         if expected == 0 {
             return Ok(());
         }
         let connection = pooled.managed.connection()?;
         let probed_at = Instant::now();
-        let acknowledged = self.probe_in_full(connection, inquiry, expected)?;
+        let acknowledged = self.probe_for(connection, inquiry, expected, MAX_REPLICA_LAG)?;
         if acknowledged >= expected {
             return Ok(());
         }
-        self.rule_out_failover(
-            connection,
-            inquiry,
-            hold_until(inquiry.written_at, probed_at),
-        )?;
+        let until = hold_until(inquiry.written_at, probed_at);
+        let caught_up = self.rule_out_failover(connection, inquiry, expected, until)?;
+        let acknowledged = acknowledged.max(caught_up);
 
         let mut state = self.state(inquiry.term).ok_or_else(|| self.replaced())?;
+        if acknowledged >= state.tally.expected() {
+            return Ok(());
+        }
         state.tally.lower(acknowledged, Instant::now());
         drop(state);
-        let address = connection.address();
         self.pool.config.reporter.warn(format!(
-            "only {acknowledged} of {expected} replicas of {address} acknowledge writes; \
-             continuing without the others until they catch up"
+            "only {acknowledged} of {expected} replicas of {} acknowledge writes; \
+             continuing without the others until they catch up",
+            inquiry.address
         ));
+        // The tally needs to know whether those are still connected. A replica that shuts down stays
+        // connected while it saves, so an earlier answer would not do.
+        let _ = self.ask_again(connection, self.pool.config.timeouts.budget());
         Ok(())
     }
 
-    /// Returns the prober's connection, with the number of replicas up to date.
-    fn connect(&self) -> Result<Pooled, Failure> {
+    /// Returns the prober's connection to the primary of `term`, whose replicas are up to date.
+    fn connect(&self, term: Term) -> Result<Pooled, Failure> {
         let budget = self.pool.config.timeouts.budget();
+        self.primacy.check(term)?;
         let mut pooled = self.pool.checkout(budget)?;
         self.pool.connect_verified(&mut pooled, budget)?;
         self.ask_primary(&self.pool, &mut pooled, budget)?;
+        if self.take_survey() {
+            self.ask_again(pooled.managed.connection()?, budget)?;
+        }
+        self.primacy.check(term)?;
         Ok(pooled)
     }
 
-    /// Returns how many of `count` replicas acknowledge a probe.
-    fn probe_in_full(
+    /// Returns how many of `count` replicas acknowledge a probe within `duration`.
+    fn probe_for(
         &self,
         connection: &mut Connection,
         inquiry: &Inquiry,
         count: u32,
+        duration: Duration,
     ) -> Result<u32, Failure> {
-        if connection.term() != inquiry.term {
-            return Err(self.replaced());
-        }
         // However short the timeouts are, this leaves the `WAIT` all of its time.
         let timeouts = self.pool.config.timeouts;
-        let deadline = Instant::now() + timeouts.io + 2 * MAX_REPLICA_LAG;
+        let deadline = Instant::now() + timeouts.io + duration + MAX_REPLICA_LAG;
         let budget = timeouts.budget_until(deadline, Duration::MAX);
-        Ok(self.probe(connection, &inquiry.key, count, budget)?.count)
+        Ok(self
+            .probe(connection, &inquiry.key, count, duration, budget)?
+            .count)
     }
 
     /// Succeeds if the server is still the primary at `until`, and no replica is about to be.
+    /// Returns the most of the `expected` replicas that have acknowledged a probe meanwhile.
+    ///
+    /// It keeps probing because of a rolling restart:
+    ///
+    /// 1. A replica restarts, and misses the first probe.
+    /// 2. It catches up, and is promoted too shortly before `until` for anybody to know.
+    /// 3. A probe at the end would miss it again. It would be left behind, and writes would count
+    ///    without it until the failover is announced.
+    ///
+    /// It does not end early if all have acknowledged, because a replica that has just returned
+    /// could be answering for one that has been promoted.
     fn rule_out_failover(
         &self,
         connection: &mut Connection,
         inquiry: &Inquiry,
+        expected: u32,
         until: Instant,
-    ) -> Result<(), Failure> {
+    ) -> Result<u32, Failure> {
         let timeouts = self.pool.config.timeouts;
+        let mut caught_up = 0;
         loop {
             let is_late_enough = Instant::now() >= until;
-            let refreshed = self.primacy.refresh(timeouts.budget());
+            let refreshed = self.find_primary(timeouts.budget());
             self.primacy.check(inquiry.term)?;
             // The sentinels keep naming a dead primary for a long time, and the failover that then
             // follows would lose the write. Using one socket throughout also rules out a restart.
             connection.check_alive(timeouts.budget())?;
             let now = Instant::now();
-            if !is_late_enough {
-                thread::sleep(REFRESH_INTERVAL.min(until.saturating_duration_since(now)));
-            } else if self.announced.lock().is_promoting {
+            let mut pause = REFRESH_INTERVAL;
+            if is_late_enough {
                 refreshed?;
-                thread::sleep(REFRESH_INTERVAL);
+                if !self.announced.lock().is_promoting {
+                    return Ok(caught_up);
+                }
             } else {
-                return refreshed;
+                pause = pause.min(until.saturating_duration_since(now));
             }
+            caught_up = caught_up.max(self.probe_for(connection, inquiry, expected, pause)?);
+            thread::sleep(pause.saturating_sub(now.elapsed()));
         }
+    }
+
+    /// Ends the term if there has been a failover. Behind one address, the primary is whichever
+    /// server a new connection leads to.
+    fn find_primary(&self, budget: Budget) -> Result<(), Failure> {
+        if self.pool.config.authority.is_some() {
+            return self.primacy.refresh(budget);
+        }
+        let mut connection = Connection::open(self.pool.endpoint(), Counter::default(), budget)?;
+        self.ask_again(&mut connection, budget)
     }
 
     /// Probes for one more replica, if some have been left behind since `inquiry` or before. Returns
     /// the pause before the next probe, or `None` if none is needed.
     fn probe_for_return(&self, inquiry: &Inquiry) -> Option<Duration> {
-        self.count_listed(inquiry.term);
-        let state = self.state(inquiry.term)?;
-        if !state.tally.is_probing() {
+        let wanted = self.in_sync(inquiry.term)? + 1;
+        if !self.state(inquiry.term)?.tally.is_probing() {
             return None;
         }
-        let backoff = state.tally.backoff(Instant::now());
-        if !backoff.is_zero() {
-            return Some(backoff);
-        }
-        let wanted = state.tally.expected() + 1;
-        drop(state);
-
         let began_at = Instant::now();
-        let acknowledged = self.connect().and_then(|mut pooled| {
-            self.probe_in_full(pooled.managed.connection()?, inquiry, wanted)
+        let acknowledged = self.connect(inquiry.term).and_then(|mut pooled| {
+            self.probe_for(
+                pooled.managed.connection()?,
+                inquiry,
+                wanted,
+                MAX_REPLICA_LAG,
+            )
         });
         let can_wait = self.pool.endpoint().has(Capability::Wait) == Some(true);
         let mut state = self.state(inquiry.term)?;
@@ -228,10 +256,10 @@ impl Replicas {
             return None;
         };
         state.tally.raise(acknowledged, Instant::now());
-        if acknowledged >= wanted {
+        if state.tally.expected() >= wanted {
             return Some(Duration::ZERO);
         }
-        // A proxy may answer without waiting.
+        // A proxy may answer without waiting, and so does a replica that is kept out by a backoff.
         Some(MAX_REPLICA_LAG.saturating_sub(began_at.elapsed()))
     }
 
@@ -245,7 +273,10 @@ impl Replicas {
 /// Their callers must not take the probe's problem for their own. After a redirect of its key, for
 /// example, they would follow that redirect, and commit a second time.
 fn as_lost_reply(failure: Failure) -> Failure {
-    if matches!(failure.cause, Cause::Disconnected | Cause::TimedOut) {
+    if matches!(
+        failure.cause,
+        Cause::Disconnected | Cause::Replaced | Cause::TimedOut
+    ) {
         return failure.with_delivery(Delivery::MaybeApplied);
     }
     let message = format!("failed to probe the replicas: {}", failure.error.message());
@@ -253,22 +284,31 @@ fn as_lost_reply(failure: Failure) -> Failure {
 }
 
 /// The body of the prober's thread. It ends once it is idle, or the node has been dropped.
-fn run(replicas: &Weak<Replicas>, inbox: &Inbox<Arc<Inquiry>>) {
+fn run(replicas: &Weak<Replicas>, inbox: &Inbox<()>) {
     let mut latest = None;
     let mut pause = Duration::ZERO;
+    let mut refreshed_at = Instant::now();
     loop {
-        let inquiry = recv_parked(&inbox.messages, Some(Instant::now() + pause));
+        recv_parked(&inbox.messages, Some(Instant::now() + pause));
         let Some(replicas) = replicas.upgrade() else {
             return;
         };
         pause = Duration::ZERO;
-        if let Some(inquiry) = inquiry {
-            replicas.run_inquiry(&inquiry);
+        if let Some(inquiry) = replicas.prober.begin_next() {
+            let verdict = replicas.judge(&inquiry).map_err(as_lost_reply);
+            replicas.prober.end(&inquiry, verdict);
             latest = Some(inquiry);
         } else if let Some(inquiry) = &latest
             && let Some(next) = replicas.probe_for_return(inquiry)
         {
             pause = next;
+            // Nothing else tells an idle client that a replica has been removed for good.
+            if refreshed_at.elapsed() >= ANNOUNCEMENT_INTERVAL {
+                let _ = replicas
+                    .primacy
+                    .refresh(replicas.pool.config.timeouts.budget());
+                refreshed_at = Instant::now();
+            }
         } else if inbox.exit_if(|| inbox.messages.is_empty()) {
             return;
         }

@@ -9,15 +9,18 @@
 
 use std::time::{Duration, Instant};
 
-/// Callers are held for at most two shortfalls within this time.
+/// Replicas that stay connected hold callers for at most two shortfalls within this time.
 const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Tally {
     expected: u32,
     is_probing: bool,
-    /// When the number was last lowered, and the time before that.
-    lowered_at: [Option<Instant>; 2],
+    /// When the number was last lowered, and what it was before.
+    lowered_at: Option<Instant>,
+    lowered_from: u32,
+    /// When that last happened because of a replica that was still connected, and the time before.
+    fell_behind_at: [Option<Instant>; 2],
 }
 
 impl Tally {
@@ -38,7 +41,7 @@ impl Tally {
         let is_recent = |at: Instant| now < at + BACKOFF_WINDOW;
         // A dead replica drops off the lists, and is back on them before it has caught up. Probing
         // for a while longer keeps its restart from causing a second shortfall.
-        self.is_probing = self.expected < listed || self.lowered_at[0].is_some_and(is_recent);
+        self.is_probing = self.expected < listed || self.lowered_at.is_some_and(is_recent);
     }
 
     /// Expects at least `count` replicas, except during a backoff.
@@ -50,9 +53,20 @@ impl Tally {
 
     /// Leaves behind all replicas but the `count` that have acknowledged.
     pub(super) fn lower(&mut self, count: u32, now: Instant) {
+        self.lowered_from = self.expected;
         self.expected = count;
         self.is_probing = true;
-        self.lowered_at = [Some(now), self.lowered_at[0]];
+        self.lowered_at = Some(now);
+        self.fell_behind_at = [Some(now), self.fell_behind_at[0]];
+    }
+
+    /// Notes how many replicas are `connected`. One that has gone is not one that keeps falling
+    /// behind, so it ends a backoff. Otherwise, the last replica of a rolling restart would still be
+    /// left behind when it is promoted.
+    pub(super) fn on_connected(&mut self, connected: u32) {
+        if connected < self.lowered_from {
+            self.fell_behind_at = [None; 2];
+        }
     }
 
     /// Goes back to the lists, because a probe has failed and could not notice a replica's return.
@@ -63,7 +77,7 @@ impl Tally {
     /// Returns for how long the number must not rise, so that a replica that keeps falling behind
     /// cannot keep holding callers.
     pub(super) fn backoff(&self, now: Instant) -> Duration {
-        match self.lowered_at[1] {
+        match self.fell_behind_at[1] {
             Some(at) => (at + BACKOFF_WINDOW).saturating_duration_since(now),
             None => Duration::ZERO,
         }
@@ -109,6 +123,19 @@ mod tests {
         assert!(tally.is_probing());
         tally.on_listed(1, at(60));
         assert!(!tally.is_probing());
+    }
+
+    #[test]
+    fn only_replicas_that_stay_connected_cause_a_backoff() {
+        for (connected, backoff) in [(1, 0), (2, 50)] {
+            let (mut tally, at) = two_replicas();
+            for time in [0, 10] {
+                tally.raise(2, at(time));
+                tally.lower(1, at(time));
+                tally.on_connected(connected);
+            }
+            assert_eq!(tally.backoff(at(10)).as_secs(), backoff);
+        }
     }
 
     #[test]

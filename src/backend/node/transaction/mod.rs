@@ -20,6 +20,7 @@ pub(super) use self::watch::honors_watch;
 use super::confirmation::{Operation, Reply, Stakes};
 use super::hold::Hold;
 use super::replica_wait::Acks;
+use super::replicas::{Replicas, question};
 use super::request::Request;
 use super::{Node, direct, overflow};
 use crate::backend::budget::Budget;
@@ -84,7 +85,8 @@ impl Node {
         budget: Budget,
     ) -> Result<Reply<Commit>, Failure> {
         if !transaction.is_read() {
-            self.replicas.survey(&self.pool, budget)?;
+            let checkout = || Ok((&self.pool, self.pool.checkout(budget)?));
+            self.replicas.survey(checkout, budget)?;
         }
         let mut pooled = overflow::checkout(&self.pool, self.overflow.as_ref(), budget)?;
         let RoundTrips::Two(timeout) = round_trips else {
@@ -94,7 +96,7 @@ impl Node {
             });
         };
         let prepared = direct::run_idempotent(&self.pool, &mut pooled, budget, |connection| {
-            prepare(connection, transaction, budget)
+            prepare(connection, transaction, &self.replicas, budget)
         });
         let connection = match pooled.managed.connection() {
             Ok(connection) => connection,
@@ -173,12 +175,21 @@ impl Node {
 fn prepare(
     connection: &mut Connection,
     transaction: &Transaction,
+    replicas: &Replicas,
     budget: Budget,
 ) -> Result<Option<usize>, Failure> {
     if !transaction.is_read() && !honors_watch(connection, transaction.keys(), budget)? {
         return Err(ignored_watch(&connection.address()).into());
     }
-    let replies = connection.send_pipeline(&transaction.prepare(), budget)?;
+    let mut commands = transaction.prepare();
+    let has_survey = replicas.take_survey();
+    if has_survey {
+        commands = concat(redis::pipe().add_command(question()).clone(), &commands);
+    }
+    let mut replies = connection.send_pipeline(&commands, budget)?;
+    if has_survey {
+        replicas.record_answer(connection.term(), Some(&replies.remove(0)));
+    }
     check_fences(connection, transaction, &replies)
 }
 
@@ -189,17 +200,22 @@ fn read(
     budget: Budget,
 ) -> Result<Outcome, Failure> {
     assert!(transaction.is_read(), "a write must wait for its fences");
-    let mut commands = transaction.prepare();
+    let commands = transaction.prepare();
     let first_half = commands.len();
-    for command in transaction.commit().cmd_iter() {
-        commands.add_command(command.clone());
-    }
+    let commands = concat(commands, &transaction.commit());
     let mut replies = connection.send_pipeline(&commands, budget)?;
     let second_half = replies.split_off(first_half);
     let broken_fence = check_fences(connection, transaction, &replies)?;
     // This comes first, because a proxy that drops commands may misreport the fences too.
     let commit = interpret_commit(connection, transaction, second_half)?;
     Ok((broken_fence.map_or(commit, Commit::NotHeld), None))
+}
+
+fn concat(mut first: redis::Pipeline, second: &redis::Pipeline) -> redis::Pipeline {
+    for command in second.cmd_iter() {
+        first.add_command(command.clone());
+    }
+    first
 }
 
 /// Leaves `connection` fit for the next request or closes it, and seals the `result`.

@@ -28,7 +28,7 @@ mod replicas;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::unbounded;
+use crossbeam_channel::{Receiver, unbounded};
 use parking_lot::Mutex;
 use redis::Value;
 
@@ -48,6 +48,9 @@ use crate::util::worker::{Worker, recv_parked};
 
 /// How long the sentinels' answer counts as [`PrimaryCheck::Recent`].
 const MAX_DISCOVERY_AGE: Duration = Duration::from_millis(500);
+
+/// How long the first discovery waits for the last sentinels.
+const MAX_LEADER_DELAY: Duration = Duration::from_millis(250);
 
 pub(crate) struct Sentinel {
     pub(crate) primary: Arc<Node>,
@@ -177,8 +180,8 @@ impl Sentinel {
         Ok(self.primary.endpoint.at(&host, port))
     }
 
-    /// Records the `failure` of a request, if any. Returns whether it was not applied because the
-    /// primary may have changed.
+    /// Records the `failure` of a request, if any. Returns whether the primary has changed, or may
+    /// have and has not applied the request.
     pub(super) fn record(&self, failure: Option<&Failure>) -> bool {
         let Some(failure) = failure else {
             return false;
@@ -186,7 +189,9 @@ impl Sentinel {
         if failure.is_transient() {
             *self.failed_at.lock() = Some(self.clock.now());
         }
-        failure.cause == Cause::Disconnected && failure.delivery == Delivery::NotApplied
+        let is_unsent =
+            failure.cause == Cause::Disconnected && failure.delivery == Delivery::NotApplied;
+        is_unsent || failure.cause == Cause::Replaced
     }
 
     pub(crate) fn check_primary(&self, check: PrimaryCheck, budget: Budget) -> Result<(), Failure> {
@@ -334,10 +339,36 @@ impl Sentinel {
             if let Some(Ok(primary)) = &answers[index]
                 && has_majority(primary, &answers)
             {
-                return Ok(primary.clone());
+                let primary = primary.clone();
+                self.await_leader(answers, &replies, budget);
+                return Ok(primary);
             }
         }
         Err(self.no_majority(answers))
+    }
+
+    /// Gives the sentinels that are missing from `answers` a moment, in a client's first discovery.
+    ///
+    /// Only the one that leads a failover flags its replica as promoted. A client that has just
+    /// started has no other sign of that, if a replica that is not announced keeps the count up.
+    fn await_leader(
+        &self,
+        mut answers: Vec<Option<Answer>>,
+        replies: &Receiver<(usize, Answer)>,
+        budget: Budget,
+    ) {
+        if !self.primary.replicas.are_all_awaited() || self.confirmed_at.lock().is_some() {
+            return;
+        }
+        let until = budget
+            .half()
+            .capped_at(Instant::now() + MAX_LEADER_DELAY)
+            .deadline();
+        while answers.iter().any(Option::is_none)
+            && let Some((index, answer)) = recv_parked(replies, Some(until))
+        {
+            answers[index] = Some(answer);
+        }
     }
 
     /// Returns an error that lists each sentinel's answer. A missing one counts as a timeout.
@@ -483,6 +514,7 @@ mod tests {
             allow_eviction: false,
             awaits_all_replicas: false,
             max_ttl: None,
+            unsettled: Arc::default(),
             scheduler: Scheduler::spawn().unwrap(),
             reporter: Reporter::new(&Default::default()),
             credentials: None,

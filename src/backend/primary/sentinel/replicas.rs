@@ -1,6 +1,6 @@
 //! What the sentinels say about the replicas.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use redis::Value;
 
@@ -10,6 +10,8 @@ use crate::backend::node::Announcement;
 #[derive(Clone)]
 pub(super) struct ListedReplica {
     address: (String, u16),
+    /// The sentinels keep an entry for each address of a replica. `None` if they have not reached it.
+    run_id: Option<String>,
     /// Only `s_down` counts, because a promotion briefly marks its replica `disconnected`.
     is_down: bool,
     is_promoted: bool,
@@ -22,6 +24,7 @@ pub(super) fn parse(reply: Value) -> Vec<ListedReplica> {
         let has_flag = |name| flags.split(',').any(|flag| flag == name);
         Some(ListedReplica {
             address: (fields.remove("ip")?, fields.get("port")?.parse().ok()?),
+            run_id: fields.remove("runid").filter(|id| !id.is_empty()),
             is_down: has_flag("s_down"),
             is_promoted: has_flag("promoted"),
         })
@@ -40,8 +43,10 @@ pub(super) fn summarize(
     let mut summary = Announcement::default();
     for mut list in lists {
         list.retain(|replica| replica.address != *primary && !replica.is_down);
-        summary.count = summary.count.max(list.len() as u32);
         summary.is_promoting |= list.iter().any(|replica| replica.is_promoted);
+        let mut run_ids = HashSet::new();
+        list.retain(|replica| replica.run_id.clone().is_none_or(|id| run_ids.insert(id)));
+        summary.count = summary.count.max(list.len() as u32);
     }
     summary
 }

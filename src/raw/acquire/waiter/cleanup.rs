@@ -18,20 +18,11 @@ use std::time::Duration;
 
 use super::Waiter;
 use crate::backend::pipeline::Pipeline;
-use crate::backend::{Cause, Hazard, Hold};
+use crate::backend::{Cause, Hazard};
 use crate::error::Delivery;
 use crate::protocol::{AcquireReply, AcquireSpec, Cleanup, Owner, Rollback};
 use crate::raw::acquire::blocked_claim::BlockedClaim;
 use crate::raw::acquire::rollback::{Leftover, Rollbacks};
-
-/// A grant that is about to be rolled back needs no verdict.
-struct NoHold;
-
-impl Hold for NoHold {
-    fn time_left(&self, _: Duration) -> Duration {
-        Duration::ZERO
-    }
-}
 
 impl<S: AcquireSpec> Waiter<'_, S> {
     /// Gives up on the attempt that has been begun, and returns what needs a rollback.
@@ -39,7 +30,8 @@ impl<S: AcquireSpec> Waiter<'_, S> {
     /// This waits for the reply, because the rollback may take another connection, on which it
     /// could overtake the attempt.
     pub(in crate::raw::acquire) fn withdraw(mut self) -> Option<Leftover> {
-        let reply = self.collect(&NoHold)?;
+        // A grant that is about to be rolled back needs no verdict.
+        let reply = self.collect(&Duration::ZERO)?;
         // The call will come back to this mutex, and the server may forget its holder until then.
         let keys = &self.request.keys;
         match &reply {

@@ -15,6 +15,7 @@
 mod cleanup;
 mod pause;
 
+use std::mem;
 use std::ops::Range;
 use std::time::Instant;
 
@@ -25,14 +26,16 @@ use super::held_grant::HeldGrant;
 use super::last_seen::Obstacle;
 use super::wait_state::{Setback, WaitState};
 use crate::backend::pipeline::Pipeline;
-use crate::backend::{Acquirer, Attempt, AttemptResult, Budget, Failure, Hold, Notifications};
+use crate::backend::{
+    Acquirer, Attempt, AttemptResult, Budget, Cause, Failure, Hold, Notifications,
+};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{Acquire, AcquireReply, AcquireSpec, Busy, Grant, Owner, Renew};
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
 use crate::raw::local_queue::{Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
-use crate::timing::{MAX_BLOCK, MAX_OVERRUN, ROLLBACK_TIMEOUT};
+use crate::timing::{MAX_BLOCK, MAX_OVERRUN};
 use crate::util::clock::BootTime;
 
 pub(super) struct Waiter<'a, S: AcquireSpec> {
@@ -40,9 +43,11 @@ pub(super) struct Waiter<'a, S: AcquireSpec> {
     request: &'a AcquireRequest,
     call: &'a Call,
     turn: &'a Turn,
-    /// The call's cutoff when this waiter began to run. Later answers buy time only for the other
-    /// mutexes of a set.
-    cutoff: Option<Instant>,
+    /// The call's cutoff when this waiter began to run, or its hold ended. Later answers buy time
+    /// only for the other mutexes of a set.
+    pub(super) cutoff: Option<Instant>,
+    /// When a hold began, of this waiter or of an earlier one in its round.
+    pub(super) held_since: Option<Instant>,
     command: Acquire<S>,
     state: WaitState,
     acquirer: Box<dyn Acquirer<S> + 'a>,
@@ -103,15 +108,29 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         mut before_retry: impl FnMut(),
     ) -> Result<Admission<Acquisition, S::Done>, Failure> {
         let clock = &self.client.context.clock;
+        let mut has_followed_failover = false;
         loop {
             let (mut sent_at, mut reply, hold) = self.attempt();
-            if hold.was_held() {
+            if let Some(since) = hold.held_since() {
+                self.held_since = Some(since);
                 self.delivery = Delivery::MaybeApplied;
+                self.cutoff = self.call.extend_cutoff();
                 self.call.check_cancelled()?;
                 reply = reply.and_then(|reply| {
                     sent_at = hold.finish()?;
                     Ok(reply)
                 });
+                // The lock was free, and the call's time has gone into ruling on a failover.
+                if let Err(failure) = &reply
+                    && failure.cause != Cause::Unreplicated
+                    && !mem::replace(&mut has_followed_failover, true)
+                {
+                    self.on_failure(failure.clone())?;
+                    before_retry();
+                    self.restart();
+                    self.cutoff = self.call.extend_cutoff();
+                    continue;
+                }
             } else {
                 self.check_timeout_during_block(&reply, sent_at)?;
             }
@@ -142,6 +161,9 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
         if let Some((sent_at, _)) = self.begun {
             let hold = self.hold(sent_at);
             if let Some(reply) = self.collect(&hold) {
+                if matches!(reply, Ok(AcquireReply::Granted(_))) {
+                    hold.inherit(self.held_since);
+                }
                 return (sent_at, reply, hold);
             }
         }
@@ -177,9 +199,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             keys, owner, ttl, ..
         } = &self.command;
         let renew = Renew::new(keys.clone(), *owner, *ttl);
-        // The rest of the time is for the rollback.
-        let give_up_at = self.cutoff.map(|cutoff| cutoff - ROLLBACK_TIMEOUT);
-        HeldGrant::new(self.client, self.call, renew, sent_at, give_up_at)
+        HeldGrant::new(self.client, self.call, renew, sent_at)
     }
 
     /// Accepts a grant, unless its reply took most of the TTL.
@@ -309,6 +329,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
             call,
             turn,
             cutoff: call.cutoff(),
+            held_since: None,
             command: Acquire {
                 keys: request.keys.clone(),
                 owner,

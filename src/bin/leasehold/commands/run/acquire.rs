@@ -51,12 +51,7 @@ impl Runner<'_> {
         if wait != WaitPolicy::NonBlocking && !self.connection.is_verbose() {
             self.progress.clone().show(client, plan);
         }
-        let mut acquired = Guard::acquire(client, plan, wait);
-        // A timeout that names a node was spent on a bad replica, and not on another holder. Every
-        // new process would spend it again, but a call that does not wait has time for the verdict.
-        if matches!(&acquired, Err(e) if e.is_busy() && !e.nodes().is_empty()) {
-            acquired = Guard::acquire(client, plan, WaitPolicy::NonBlocking);
-        }
+        let acquired = Guard::acquire(client, plan, wait);
         self.progress.finish();
 
         if !plan.is_job()

@@ -1,0 +1,175 @@
+//! Learns from the primary which replicas it has.
+//!
+//! The first question takes a round trip of its own, because a proxy may hang up on it, which ahead
+//! of a write would lose that write's reply. It also answers the check for eviction, which has to
+//! ask anyway. Later questions go along with a write, so they cost no round trip.
+
+use std::time::{Duration, Instant};
+
+use redis::{InfoDict, Value};
+
+use super::Replicas;
+use crate::backend::budget::Budget;
+use crate::backend::connection::{Capability, Connection, Term};
+use crate::backend::failure::Failure;
+use crate::backend::node::optional::query_if_allowed;
+use crate::backend::node::pool::{Pool, Pooled};
+use crate::backend::node::request::Resend;
+use crate::backend::node::settings;
+use crate::error::Delivery;
+
+/// How long the primary's list of replicas is good for.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A replica that works reports to its primary every second.
+const MAX_SILENT_SECONDS: u64 = 2;
+
+/// What a server says about its replicas.
+#[derive(Default)]
+pub(super) struct Listing {
+    /// The number of those that have finished their initial sync.
+    connected: u32,
+    /// The number of those that also keep reporting.
+    pub(super) online: u32,
+    /// The ID of the server's history, which a promotion or a restart changes. A replica has none.
+    history: Option<String>,
+}
+
+impl Listing {
+    fn parse(info: &InfoDict) -> Self {
+        let mut listing = Self::default();
+        if info.get::<String>("role").as_deref() == Some("slave") {
+            return listing;
+        }
+        listing.history = info.get("master_replid");
+        let replicas = (0..).map_while(|index: u32| info.get::<String>(&format!("slave{index}")));
+        for replica in replicas.filter(|replica| replica.contains("state=online")) {
+            let lag = replica
+                .split(',')
+                .find_map(|field| field.strip_prefix("lag="));
+            let lag = lag.and_then(|lag| lag.parse().ok()).unwrap_or(0);
+            listing.connected += 1;
+            listing.online += u32::from(lag <= MAX_SILENT_SECONDS);
+        }
+        listing
+    }
+}
+
+/// Returns the question about the replicas.
+pub(crate) fn question() -> redis::Cmd {
+    redis::cmd("INFO").arg("replication").clone()
+}
+
+impl Replicas {
+    /// Finds out how many replicas a write waits for, unless that is known. The questions are asked
+    /// on the connection that `checkout` returns, together with its pool.
+    pub(in crate::backend::node) fn survey<'a>(
+        &self,
+        checkout: impl FnOnce() -> Result<(&'a Pool, Pooled), Failure>,
+        budget: Budget,
+    ) -> Result<(), Failure> {
+        let endpoint = self.pool.endpoint();
+        let term = endpoint.term();
+        if !self.are_all_awaited() || (!self.lacks_listing(term) && self.expected(term).is_some()) {
+            return Ok(());
+        }
+        let (pool, mut pooled) = checkout()?;
+        let mut resend = Resend::default();
+        loop {
+            // Whatever becomes of the questions, the write has not been sent.
+            let result = self.ask_primary(pool, &mut pooled, budget);
+            match result.map_err(|failure| failure.with_delivery(Delivery::NotApplied)) {
+                Err(failure) if resend.try_use(endpoint, &failure, budget) => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Whether the primary of `term` has yet to list its replicas, or to say that it does not.
+    fn lacks_listing(&self, term: Term) -> bool {
+        let is_listed = self
+            .state(term)
+            .is_some_and(|state| state.listing.is_some());
+        !is_listed || self.pool.endpoint().has(Capability::Info).is_none()
+    }
+
+    /// Asks for the replicas and whether `WAIT` works, as far as that is not known.
+    pub(super) fn ask_primary(
+        &self,
+        pool: &Pool,
+        pooled: &mut Pooled,
+        budget: Budget,
+    ) -> Result<(), Failure> {
+        let term = pool.connect(pooled, budget)?.term();
+        if self.lacks_listing(term) {
+            self.record_listing(term, &settings::query(pool, pooled, budget)?);
+        }
+        if self.expected(term).is_none() {
+            let reply = query_if_allowed(pool, pooled, redis::cmd("WAIT").arg(0).arg(1), budget)?;
+            let works = matches!(reply, Some(Value::Int(_)));
+            pooled.managed.connection()?.record(Capability::Wait, works);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the caller should send the [`question`] along with its request, and pass the
+    /// reply to [`record_answer`](Self::record_answer). That is one caller in each interval.
+    pub(in crate::backend::node) fn take_survey(&self) -> bool {
+        let endpoint = self.pool.endpoint();
+        let now = Instant::now();
+        let Some(mut state) = self.state(endpoint.term()) else {
+            return false;
+        };
+        if state
+            .surveyed_at
+            .is_none_or(|at| now < at + SURVEY_INTERVAL)
+        {
+            return false;
+        }
+        state.surveyed_at = Some(now);
+        endpoint.has(Capability::Info) == Some(true)
+    }
+
+    /// Asks the [`question`] on `connection`, in a round trip of its own.
+    pub(super) fn ask_again(
+        &self,
+        connection: &mut Connection,
+        budget: Budget,
+    ) -> Result<(), Failure> {
+        if self.pool.endpoint().has(Capability::Info) != Some(false) {
+            let reply = connection.send(&question().get_packed_command(), budget)?;
+            self.record_answer(connection.term(), Some(&reply));
+        }
+        Ok(())
+    }
+
+    /// Takes the `reply` to the [`question`] from a server of `term`, unless that has failed.
+    pub(in crate::backend::node) fn record_answer(&self, term: Term, reply: Option<&Value>) {
+        match reply.and_then(|reply| redis::from_redis_value_ref(reply).ok()) {
+            Some(info) => self.record_listing(term, &info),
+            // The question may have been the cause, so the next one goes by itself.
+            None => self.pool.endpoint().capabilities.forget(Capability::Info),
+        }
+    }
+
+    fn record_listing(&self, term: Term, info: &InfoDict) {
+        let Some(mut state) = self.state(term) else {
+            return;
+        };
+        let listing = Listing::parse(info);
+        if !info.is_empty() {
+            state.tally.on_connected(listing.connected);
+            // This is another server, or the same one in another role, so the replicas that we expect
+            // are not its own. Behind one address, nothing else reveals a failover.
+            let history = state.listing.as_ref().and_then(|old| old.history.as_ref());
+            if history.is_some_and(|old| Some(old) != listing.history.as_ref())
+                && state.tally.expected() > 0
+            {
+                self.pool.endpoint().begin_term();
+                return;
+            }
+        }
+        state.listing = Some(listing);
+        state.surveyed_at = Some(Instant::now());
+    }
+}

@@ -1,0 +1,74 @@
+//! The releases and rollbacks that a planned failover could still undo.
+//!
+//! Their callers do not wait for replicas, which would double the cost of those. The old primary
+//! keeps confirming them for a second after a replica has been promoted, and the new one would keep
+//! the locks until their leases expire. Each is therefore remembered until the replicas are known to
+//! have it, and the `background` worker sends it again if the primary is replaced instead.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use crate::protocol::Cleanup;
+use crate::util::counter::{Counted, Counter};
+
+/// Returns whether a write will last, or `None` if that is not known yet. It does not block, but its
+/// first call may begin an inquiry.
+pub(super) type Outlook = Box<dyn FnMut() -> Option<bool> + Send>;
+
+/// The unsettled cleanups of one client.
+#[derive(Default)]
+pub(crate) struct Unsettled {
+    entries: Mutex<Vec<Entry>>,
+    /// Needs no lock, which a fork could have left locked.
+    count: Counter,
+    has_undone: AtomicBool,
+}
+
+struct Entry {
+    cleanup: Cleanup,
+    added_at: Instant,
+    outlook: Outlook,
+    _counted: Counted,
+}
+
+impl Unsettled {
+    pub(super) fn add(&self, cleanup: Cleanup, outlook: Outlook) {
+        self.entries.lock().push(Entry {
+            cleanup,
+            added_at: Instant::now(),
+            outlook,
+            _counted: self.count.add(),
+        });
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count.get() == 0
+    }
+
+    /// Returns whether the fate of all cleanups up to `until` is known. Those that may have been
+    /// undone are passed to `resend` before they are forgotten, so that nobody can miss one.
+    pub(super) fn review(&self, until: Instant, resend: impl Fn(Cleanup)) -> bool {
+        let mut is_settled = true;
+        self.entries.lock().retain_mut(|entry| {
+            if entry.added_at > until {
+                return true;
+            }
+            let lasts = (entry.outlook)();
+            if lasts == Some(false) {
+                resend(entry.cleanup.clone());
+                self.has_undone.store(true, SeqCst);
+            }
+            is_settled &= lasts.is_some();
+            lasts.is_none()
+        });
+        is_settled
+    }
+
+    /// Returns whether a cleanup has been resent since the last call.
+    pub(super) fn take_undone(&self) -> bool {
+        self.has_undone.swap(false, SeqCst)
+    }
+}
