@@ -39,3 +39,4 @@ mod slot_migration;
 mod split_brain;
 mod test_server;
 mod tls;
+mod transaction_connections;
