@@ -1,0 +1,103 @@
+//! Runs the guide's script for a rolling upgrade, as it is printed.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::{env, iter};
+
+use crossbeam_channel::{RecvTimeoutError, unbounded};
+use test_support::prelude::*;
+
+use super::servers::{Machine, Servers, Topology};
+
+const GUIDE: &str = include_str!("../../../src/guide/operations.md");
+/// The reader supplies this function. Ours asks the test to do the work.
+const UPGRADE: &str = r#"upgrade() { echo "upgrade $1"; read -r _; }"#;
+/// A provider has its own way to fail over.
+const PROVIDER: &str = "fail_over() { echo switch; read -r _; }";
+
+/// Returns the code block of the guide that contains `text`.
+fn block_with(text: &str) -> &'static str {
+    let mut blocks = GUIDE.split("```sh\n").skip(1);
+    let block = blocks.find_map(|rest| {
+        let (block, _) = rest.split_once("```")?;
+        block.contains(text).then_some(block)
+    });
+    block.unwrap_or_else(|| panic!("the guide has no code with {text}"))
+}
+
+pub(super) fn fail_over(servers: &Servers) {
+    run(servers, "fail_over");
+}
+
+pub(super) fn upgrade(servers: &Servers) {
+    run(servers, block_with("upgrade \"$PRIMARY\""));
+    if servers.topology == Topology::Sentinel {
+        servers.voters.iter().for_each(Machine::restart);
+    }
+}
+
+/// Runs `script`, which fails over once.
+fn run(servers: &Servers, script: &str) {
+    let fail_over = match servers.topology {
+        Topology::Sentinel => block_with("SENTINEL FAILOVER"),
+        Topology::Cluster => block_with("CLUSTER FAILOVER"),
+        Topology::OneAddress => PROVIDER,
+    };
+    let url = |machine: &Machine| machine.server.url();
+    let replicas: Vec<_> = servers.replicas().into_iter().map(url).collect();
+    // `redis-cli` is installed with the server.
+    let program = servers.primary().info("executable").unwrap();
+    let inherited = env::var_os("PATH").unwrap();
+    let beside_server = Path::new(&program).parent().unwrap().to_owned();
+    let path = iter::once(beside_server).chain(env::split_paths(&inherited));
+    let mut shell = Command::new("sh")
+        .arg("-euc")
+        .arg(["command -v redis-cli", UPGRADE, fail_over, script].join("\n"))
+        .env("PATH", env::join_paths(path).unwrap())
+        .env("PRIMARY", url(servers.primary()))
+        .env("REPLICAS", replicas.join(" "))
+        .env("SUCCESSOR", &replicas[0])
+        .envs(servers.voters.first().map(|it| ("SENTINEL", url(it))))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .map(Shell)
+        .unwrap();
+
+    let (sender, lines) = unbounded();
+    let output = BufReader::new(shell.0.stdout.take().unwrap()).lines();
+    thread::spawn(move || {
+        output
+            .map_while(Result::ok)
+            .try_for_each(|line| sender.send(line))
+    });
+    loop {
+        let line = match lines.recv_timeout(STOCK_TIMEOUT) {
+            Ok(line) => line,
+            Err(RecvTimeoutError::Disconnected) => break,
+            Err(RecvTimeoutError::Timeout) => panic!("the script is stuck"),
+        };
+        if let Some(url) = line.strip_prefix("upgrade ") {
+            servers.at(url).restart();
+        } else if line == "switch" {
+            servers.switch_address();
+        } else {
+            continue;
+        }
+        writeln!(shell.0.stdin.as_ref().unwrap()).unwrap();
+    }
+    let status = shell.0.wait().unwrap();
+    assert!(status.success(), "the script failed; is redis-cli missing?");
+    servers.find_new_primary();
+}
+
+/// Kills the script if the test fails, because its loops would never end.
+struct Shell(std::process::Child);
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
