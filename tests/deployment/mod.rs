@@ -22,6 +22,7 @@ mod environment;
 mod error_messages;
 mod eviction;
 mod helpers;
+mod hidden_eviction;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod host_names;
 mod managed_servers;

@@ -1,8 +1,12 @@
-//! On Sentinel and Cluster, a client with default settings waits for the replicas that are in sync.
+//! A client with default settings waits for the replicas that are in sync.
 
 mod bad_replicas;
+mod counting;
 mod failovers;
+mod recovery;
+mod releases;
 mod rules;
 mod shard;
 mod table;
 mod traffic;
+mod verdicts;

@@ -80,6 +80,13 @@ impl Shard {
         }
     }
 
+    pub(super) fn sentinel(&self) -> &Server {
+        let Directory::Sentinel(sentinel) = &self.directory else {
+            panic!("there is no sentinel");
+        };
+        sentinel
+    }
+
     /// Returns the replica that a failover promotes.
     pub(super) fn successor(&self) -> &ProxiedServer {
         &self.replicas[0]
@@ -100,6 +107,20 @@ impl Shard {
                 return builder.url(format!("redis://{}/", address.address()));
             }
         };
+        self.through_proxies(builder)
+    }
+
+    /// Returns a client that has already locked, so that it knows the replicas.
+    pub(super) fn client(&self) -> Client {
+        let client = self.builder().build().unwrap();
+        let name = uuid::Uuid::new_v4().to_string();
+        client.mutex(name).lock().unwrap().unlock().unwrap();
+        assert!(client.flush(TIMEOUT));
+        client
+    }
+
+    /// Maps the announced addresses to the proxies.
+    pub(super) fn through_proxies(&self, builder: ClientBuilder) -> ClientBuilder {
         let route = |node: &ProxiedServer| (node.server.port(), node.proxy.port());
         let mut routes: HashMap<u16, u16> = self.nodes().map(route).collect();
         routes.insert(self.links[0].port(), self.primary.proxy.port());
@@ -165,6 +186,11 @@ impl Shard {
             info.contains("role:slave")
         });
     }
+}
+
+/// Whether this `WAIT` asks for any replica, rather than whether the command is allowed.
+pub(super) fn is_wait(request: &Request) -> bool {
+    request.name() == "WAIT" && request.args[1] != b"0"
 }
 
 /// Returns a client that bypasses the proxy of `node`, and waits for no replica.

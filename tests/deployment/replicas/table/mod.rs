@@ -27,6 +27,8 @@ type Rule = fn(&Arc<Shard>, &Way);
 #[ignore = "long tier"]
 #[case::dead_replica(rules::dead_replica_fails_no_call)]
 #[ignore = "long tier"]
+#[case::full_server(rules::dead_replica_fails_no_call_on_a_full_server)]
+#[ignore = "long tier"]
 #[case::forbidden_wait(rules::forbidden_wait_fails_no_call)]
 #[ignore = "long tier"]
 #[case::zero(rules::zero_turns_waiting_off)]
@@ -39,6 +41,7 @@ type Rule = fn(&Arc<Shard>, &Way);
 #[case::former_primary(rules::reply_of_a_known_former_primary_is_void)]
 #[ignore = "long tier"]
 #[case::rejection(rules::rejected_request_follows_the_failover)]
+#[case::unconfirmed_holder(rules::unconfirmed_holder_causes_no_cooldown)]
 fn every_rule(#[case] rule: Rule) {}
 
 /// Gives each way its own servers, and a thread whose name labels its panic.
@@ -55,4 +58,10 @@ fn on_sentinel(rule: Rule) {
 #[ignore = "long tier"]
 fn on_cluster(rule: Rule) {
     run_every_way(rule, Discovery::Cluster);
+}
+
+#[apply(every_rule)]
+#[ignore = "long tier"]
+fn behind_one_address(rule: Rule) {
+    run_every_way(rule, Discovery::OneAddress);
 }

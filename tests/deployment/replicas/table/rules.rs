@@ -3,15 +3,10 @@
 use test_support::prelude::*;
 
 use super::trial::Trial;
-use super::ways::{DATA, Effect, Way};
-use crate::deployment::replicas::shard::{Discovery, Shard};
+use super::ways::{DATA, Effect, LOCK, Way};
+use crate::deployment::replicas::shard::{Discovery, Shard, bystander, is_wait};
 
 const FORWARD: Action = Action::DelayReply(Duration::ZERO);
-
-/// Whether this `WAIT` asks for any replica, rather than whether the command is allowed.
-fn is_wait(request: &Request) -> bool {
-    request.name() == "WAIT" && request.args[1] != b"0"
-}
 
 /// Promotes the replica with only what it has received by now.
 fn lose_the_primary(shard: &Shard) {
@@ -42,6 +37,18 @@ pub(super) fn dead_replica_fails_no_call(shard: &Arc<Shard>, way: &Way) {
     shard.successor().server.kill().unwrap();
     trial.send();
     trial.finish().assert_stored_on(&shard.primary);
+}
+
+/// The probe for the replica is a write too.
+pub(super) fn dead_replica_fails_no_call_on_a_full_server(shard: &Arc<Shard>, way: &Way) {
+    let mut trial = Trial::begin(shard, way, shard.builder(), Action::WithholdReply);
+    shard.successor().server.kill().unwrap();
+    trial.send();
+    // The rest of a pipeline has arrived with the request, so the server has run all of it.
+    shard.primary.query::<()>("CONFIG SET maxmemory 1");
+    let outcome = trial.finish();
+    lift_memory_limit(&mut shard.primary.connection());
+    outcome.assert_stored_on(&shard.primary);
 }
 
 pub(super) fn forbidden_wait_fails_no_call(shard: &Arc<Shard>, way: &Way) {
@@ -84,7 +91,13 @@ pub(super) fn promotion_voids_what_the_replica_lacks(shard: &Arc<Shard>, way: &W
     shard.links[0].cut();
     trial.send();
     shard.fail_over();
-    trial.finish().assert_repeated_if_safe(shard.successor(), 0);
+    let outcome = trial.finish();
+    if way.effect == Effect::Extension {
+        // This is no outage, because there is a new primary.
+        outcome.assert_stored_on(shard.successor());
+    } else {
+        outcome.assert_repeated_if_safe(shard.successor(), 0);
+    }
 }
 
 /// Nobody has replaced the primary yet when the hold would end.
@@ -127,5 +140,22 @@ pub(super) fn rejected_request_follows_the_failover(shard: &Arc<Shard>, way: &Wa
     shard.fail_over();
     shard.demote();
     trial.send();
+    trial.finish().assert_stored_on(shard.successor());
+}
+
+/// A primary that is being replaced grants locks that their callers never get. To a waiter that
+/// has seen such a holder, the next primary looks as if it had forgotten the lock.
+pub(super) fn unconfirmed_holder_causes_no_cooldown(shard: &Arc<Shard>, way: &Way) {
+    if way.effect != Effect::Grant {
+        // No other request can be refused.
+        return;
+    }
+    let mut trial = Trial::begin(shard, way, shard.builder(), FORWARD);
+    shard.links[0].cut();
+    // This also removes the waiter from the queue, so that the rival can overtake it.
+    shard.primary.query::<()>("FLUSHALL");
+    let _rival = bystander(&shard.primary).mutex(LOCK).try_lock().unwrap();
+    trial.send();
+    shard.fail_over();
     trial.finish().assert_stored_on(shard.successor());
 }

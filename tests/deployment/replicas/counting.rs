@@ -1,0 +1,125 @@
+//! How many replicas a new client waits for, when the servers' lists are misleading.
+
+use std::collections::HashMap;
+
+use test_support::prelude::*;
+
+use super::shard::Discovery::{Cluster, OneAddress, Sentinel};
+use super::shard::{Shard, is_wait};
+
+/// Returns the most replicas that any `WAIT` has asked for.
+fn most_wanted(shard: &Shard) -> u32 {
+    let requests = shard.primary.proxy.commands();
+    let waits = requests.iter().filter(|request| is_wait(request));
+    let wanted = waits.map(|wait| str::from_utf8(&wait.args[1]).unwrap().parse().unwrap());
+    wanted.max().unwrap_or(0)
+}
+
+fn wanted_by_a_new_client(shard: &Shard) -> TestResult<u32> {
+    shard.primary.proxy.reset_counts();
+    let _guard = shard.builder().build()?.mutex("job").try_lock()?;
+    Ok(most_wanted(shard))
+}
+
+#[test]
+#[ignore = "long tier"]
+fn replica_with_two_addresses_counts_once() -> TestResult {
+    let shard = Shard::start(Sentinel);
+    let replica = shard.successor();
+    let alias = Forwarder::to(&replica.server);
+    let announce = format!("CONFIG SET replica-announce-port {}", alias.port());
+    replica.query::<()>(&announce);
+    replica.query::<()>("CLIENT KILL TYPE master");
+    eventually_within(STOCK_TIMEOUT, "the sentinel knows both addresses", || {
+        let command = format!("SENTINEL REPLICAS {SERVICE_NAME}");
+        let listed: Vec<HashMap<String, String>> = shard.sentinel().query(&command);
+        listed.iter().filter(|it| !it["runid"].is_empty()).count() == 2
+    });
+    assert_eq!(wanted_by_a_new_client(&shard)?, 1);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long tier"]
+fn ghost_does_not_count() -> TestResult {
+    let shard = Shard::with_replicas(Cluster, 2);
+    eventually("the slot map has both replicas", || {
+        let shards: Vec<Vec<redis::Value>> = shard.primary.query("CLUSTER SLOTS");
+        shards[0].len() == 5
+    });
+    shard.replicas[1].query::<()>("CLUSTER RESET HARD");
+    eventually("the primary has lost the address", || {
+        let nodes: String = shard.primary.query("CLUSTER NODES");
+        nodes.contains("noaddr")
+    });
+    assert_eq!(wanted_by_a_new_client(&shard)?, 1);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long tier"]
+fn connected_replica_that_has_long_been_silent_does_not_count() -> TestResult {
+    let shard = Shard::with_replicas(OneAddress, 2);
+    shard.replicas[1].server.pause()?;
+    eventually("the primary reports the silence", || {
+        let info: String = shard.primary.query("INFO replication");
+        let lags = info.lines().filter_map(|line| line.split_once(",lag="));
+        lags.map(|(_, lag)| lag.parse().unwrap()).max() >= Some(3_u32)
+    });
+    assert_eq!(wanted_by_a_new_client(&shard)?, 1);
+    Ok(())
+}
+
+/// The primary lists only a replica that the sentinels omit, and they list only the promoted one.
+/// Just the leader flags it, and that sentinel is the last to answer.
+#[test]
+#[ignore = "long tier"]
+fn promoted_replica_counts_in_addition_to_the_connected_ones() {
+    let shard = Shard::start(Sentinel);
+    let sentinels = [(); 3].map(|()| Proxy::to(shard.sentinel()));
+    for (sentinel, flags) in sentinels.iter().zip(["slave", "slave", "slave,promoted"]) {
+        let list = format!("*1\r\n*6\r\n+ip\r\n+127.0.0.1\r\n+port\r\n+1\r\n+flags\r\n+{flags}");
+        sentinel.always(|it| it.contains("REPLICAS"), reply_with(&list));
+    }
+    sentinels[2].set_latency(ms(20));
+    let error = repeat_if_stalled(ms(50), || {
+        let token = CancellationToken::new();
+        let builder = Client::builder().sentinel(SERVICE_NAME, sentinels.iter().map(Proxy::url));
+        let builder = shard.through_proxies(builder).cancelled_by(&token);
+        let mutex = client_with_long_timeouts(builder).mutex(uuid::Uuid::new_v4().to_string());
+        shard.primary.proxy.reset_counts();
+        let call = thread::spawn(move || mutex.lock().map(drop));
+        eventually("the call waits", || most_wanted(&shard) > 0);
+        token.cancel();
+        // The flag stays, so this is the only way for a held call to end.
+        error_kind(join_thread(call))
+    });
+    assert_eq!(error, Some(ErrorKind::Cancelled));
+}
+
+#[test]
+fn server_without_replicas_costs_no_round_trip() -> TestResult {
+    let redis = ProxiedServer::start();
+    let client = client_with_long_timeouts(redis.builder());
+    client.mutex("job").lock()?.unlock()?;
+    assert!(client.flush(TIMEOUT));
+    // The check for eviction, the acquire and the release.
+    assert_eq!(redis.proxy.round_trips(), 3);
+    assert_eq!(redis.proxy.count(named("WAIT")), 0);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long tier"]
+fn client_with_one_address_notices_a_new_replica() -> TestResult {
+    let redis = ProxiedServer::with_args(["--repl-diskless-sync-delay", "0"]);
+    let mutex = client_with_long_timeouts(redis.builder()).mutex("job");
+    mutex.lock()?.unlock()?;
+    let port = redis.server.port().to_string();
+    let _replica = Server::start_with(["--replicaof", "127.0.0.1", &port])?;
+    eventually("the client waits for the replica", || {
+        drop(mutex.lock().unwrap());
+        redis.proxy.count(is_wait) > 0
+    });
+    Ok(())
+}
