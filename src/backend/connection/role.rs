@@ -1,9 +1,9 @@
 //! Checks that the server that the sentinels name is a primary.
 //!
-//! They keep naming one that has been made a replica behind their backs. If it is writable, it would
-//! grant locks that no other server knows of. Every new connection therefore asks for the role, with
-//! `HELLO`, which unlike `ROLE` needs no ACL permission. The first request follows at once, and its
-//! reply counts only if the answer is good.
+//! They keep naming one that has been made a replica behind their backs. If it is writable, it
+//! would grant locks that no other server knows of. Every new connection therefore asks for the
+//! role, with `HELLO`, which unlike `ROLE` needs no ACL permission, except on Redis 6.0. The first
+//! request follows at once, and its reply counts only if the answer is good.
 
 use redis::{RedisResult, Value};
 

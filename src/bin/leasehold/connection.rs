@@ -85,8 +85,8 @@ pub(crate) struct Flags {
     /// Number of replicas that must acknowledge a lease; run one more, or locks expire when a
     /// server fails [env: LEASEHOLD_MIN_REPLICAS]
     ///
-    /// On Sentinel and Cluster, leasehold also waits for every replica that is in sync, unless this
-    /// is 0.
+    /// Unless this is 0, leasehold also waits for every replica that is in sync, even with --url.
+    /// If one has failed, that can outlast --wait by a few seconds.
     #[arg(long, global = true, value_name = "NUMBER", value_parser = NonEmptyStringValueParser::new())]
     min_replicas: Option<String>,
     /// Use a server even if it may evict keys, which can give a lock two holders or repeat a job

@@ -166,7 +166,7 @@ const VALUE_CALLS: &[Call] = &[
 
 const COUNTER: &str = "counter,queue";
 const BATCH_CALLS: &[Call] = &[
-    // The first host starts the counter, gets a block to read, and then takes one of its items.
+    // The first host starts the counter, gets a chunk to read, and then takes one of its items.
     (
         "batch/take",
         COUNTER,
