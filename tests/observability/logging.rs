@@ -363,6 +363,7 @@ fn job_that_is_skipped_because_of_another_schedule_logs_a_warning() {
             let logged: Vec<_> = log.iter().filter(is_warning).collect();
             assert_eq!(logged.len(), warnings, "{name}: {logged:?}");
             assert!(logged.iter().all(|e| e.message.contains("one schedule")));
+            assert!(logged.iter().all(|e| e.message.contains("forget()")));
         }
         Ok(())
     });
