@@ -41,7 +41,8 @@ pub(crate) struct RunSpec {
     pub(crate) zone: Option<Arc<str>>,
     /// The schedule does not say when in its period the job starts.
     pub(crate) starts_any_time: bool,
-    pub(crate) history_retention: Duration,
+    /// How long a completion by the caller would be kept.
+    pub(crate) retention: Duration,
     /// A completion that satisfies the caller must never expire.
     pub(crate) is_permanent: bool,
     pub(crate) max_attempts: Option<u32>,
@@ -124,7 +125,7 @@ impl AcquireSpec for RunSpec {
             .optional_arg(run.occurrence.map(|occurrence| occurrence.time))
             .optional_arg(run.occurrence.map(|occurrence| occurrence.next))
             .optional_arg(run.queued_at)
-            .arg(millis(run.history_retention))
+            .arg(millis(run.retention))
             .optional_arg(run.max_attempts)
             .flag(run.starts_any_time)
             .flag(run.is_permanent)

@@ -229,6 +229,22 @@ fn stopped_leftovers_end_the_retries_of_one_attempt_and_one_occurrence(mut cli: 
     );
 }
 
+/// A call that was waiting does not repeat the work, as it would not after a success.
+#[rstest]
+fn stopped_leftovers_end_the_retries_for_as_long_as_a_success_is_kept(cli: Cli) {
+    let once = "once --keep 50ms job";
+    let mut run = cli.spawn(&format!("{once} -c 'sleep 60 &'"));
+    run.stderr.expect("waiting for its background processes");
+    let mut standby = cli.spawn(&format!("{once} -- true"));
+    wait_for_queue(1, || cli.client.job("job").inspect());
+    run.signal(Signal::TERM).finish().code(143);
+    standby.finish().code(70);
+    cli.fails("once --keep 1h job -- true", 70, "--force");
+    eventually("the job runs again", || {
+        cli.run(&format!("{once} -- echo ran")).get_output().stdout == b"ran\n"
+    });
+}
+
 #[rstest]
 fn command_that_exits_with_0_at_its_timeout_is_retried(cli: Cli) {
     let script = "trap \"exit 0\" TERM; sleep 60 & wait";

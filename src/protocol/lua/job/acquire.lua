@@ -21,7 +21,7 @@ local quarantine_ms = tonumber(optional(ARGV[5]))
 local occurrence_ms = tonumber(optional(ARGV[6]))
 local next_occurrence_ms = tonumber(optional(ARGV[7]))
 local queued_us = tonumber(optional(ARGV[8])) -- when the caller first found the lock busy
-local history_retention_ms = tonumber(ARGV[9])
+local retention_ms = tonumber(ARGV[9])
 local max_attempts = tonumber(optional(ARGV[10]))
 local starts_any_time = optional(ARGV[11]) ~= nil
 local is_permanent = optional(ARGV[12]) ~= nil
@@ -93,9 +93,15 @@ end
 
 -- Whether an `attempt`, which may be nil, has failed only because the CLI had to stop what its
 -- command left in the background. A retry would repeat the work, and then fail in the same way.
-local function has_done_its_work(attempt)
+--
+-- Such an attempt counts for as long as a success would, which includes every caller that has
+-- waited for it. Otherwise, one signal would suspend a job that recurs by its retention.
+local function has_done_its_work(attempt, arrived_ms)
   local reason = string.gsub(field(attempt, 'reason') or '', '%%20', ' ')
-  return string.find(reason, '^the command succeeded, but leasehold stopped') ~= nil
+  if not string.find(reason, '^the command succeeded, but leasehold stopped') then
+    return false
+  end
+  return arrived_ms < tonumber(field(attempt, 'ended')) / 1000 + retention_ms
 end
 
 -- If the reply to a grant is lost, the caller sends a rollback and retries under a new owner ID.
@@ -126,7 +132,8 @@ if not occurrence_ms then
 end
 
 local last = last_period(attempts[1], completion)
-local home = find_home(last, queued_us and queued_us / 1000 or now_ms)
+local arrived_ms = queued_us and queued_us / 1000 or now_ms
+local home = find_home(last, arrived_ms)
 -- A period without a zone may be the scheduler's, so it is never overruled.
 local is_at_home = last and last.zone and home and home == zone
 if last and not is_at_home and has_other_schedule(last) and now_ms < last.next_occurrence_ms then
@@ -190,7 +197,7 @@ local value = protect_if_forgotten(lock, record, redis.call('GET', lock), seen)
 -- the lock is available.
 if not is_forced and (not value or value == RESERVED_PREFIX .. owner) then
   local count, latest = count_failures(attempts, occurrence_ms)
-  if (max_attempts and count >= max_attempts) or has_done_its_work(latest) then
+  if (max_attempts and count >= max_attempts) or has_done_its_work(latest, arrived_ms) then
     roll_back(lock, record, waiters, queue_key, wake, owner)
     return {'exhausted', count, latest}
   end
@@ -219,6 +226,7 @@ elseif reply[1] == 'granted' then
   if starts_any_time then
     attempt = attempt .. ' any_time=1'
   end
+  local history_retention_ms = math.max(retention_ms, MIN_HISTORY_RETENTION_MS)
   begin_attempt(history, owner, attempt, ttl_ms + history_retention_ms)
 end
 return reply
