@@ -114,7 +114,8 @@ pub(super) fn status(
     grace_period: Duration,
 ) -> Option<JobStatus> {
     history.entries.retain(|entry| !entry.is_forgotten);
-    // A permanent completion outlives the history.
+    // A permanent completion outlives the history, and a run can complete after the server has
+    // lost its attempt.
     if history.entries.is_empty() {
         let success = history.current_completion()?.to_attempt();
         history.entries.push(success);

@@ -201,6 +201,7 @@ impl AcquireSpec for RunSpec {
 pub(crate) struct StoredCompletion {
     pub(crate) holder: Holder,
     pub(crate) occurrence: Option<u64>,
+    pub(crate) next_occurrence: Option<u64>,
     /// Zero once the retention has ended, and `None` if it never does. The key lives longer, for
     /// callers that were waiting.
     pub(crate) expires_in: Option<Duration>,
@@ -216,8 +217,9 @@ impl StoredCompletion {
             reason: None,
             ended_at: Some(self.completed_at),
             occurrence: self.occurrence,
-            next_occurrence: None,
-            starts_any_time: false,
+            next_occurrence: self.next_occurrence,
+            // This is not stored. Assuming it can only make the job overdue later, never too soon.
+            starts_any_time: true,
             is_forgotten: false,
             holder: self.holder.clone(),
         }
@@ -226,11 +228,12 @@ impl StoredCompletion {
 
 impl FromRedisValue for StoredCompletion {
     fn from_redis_value(reply: Value) -> Result<Self, ParsingError> {
-        let (holder, occurrence, left, completed): (_, _, Option<u64>, _) =
+        let (holder, occurrence, next_occurrence, left, completed): (_, _, _, Option<u64>, _) =
             from_redis_value(reply)?;
         Ok(Self {
             holder,
             occurrence,
+            next_occurrence,
             expires_in: left.map(Duration::from_millis),
             completed_at: Duration::from_micros(completed),
         })

@@ -422,3 +422,18 @@ fn permanent_completion_is_listed_after_its_history_has_expired(cli: Cli) {
     cli.ok("forget job");
     cli.run("status").code(3);
 }
+
+/// The server has lost the attempt, so only the completion knows when the job is due again.
+#[rstest]
+fn job_that_completes_after_a_loss_of_data_keeps_its_schedule(mut cli: Cli) {
+    cli.set("TZ", zone_at_hour(9));
+    let mut run = cli.hold(&format!("{NIGHTLY} --ttl 10m"));
+    cli.redis("FLUSHALL");
+    run.send("\n").finish().success();
+    let status = jobs(&cli, "job", 0)[0].take();
+    let occurrence = status["last_attempt"]["occurrence"].as_f64().unwrap();
+    assert_eq!(status["next_occurrence"], occurrence + 86_400.0);
+
+    cli.redis("HSET {job}:lh:job:completion occurrence 1000 next 2000");
+    assert_eq!(jobs(&cli, "job", 2)[0]["state"], "overdue");
+}

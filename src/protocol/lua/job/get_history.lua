@@ -2,7 +2,8 @@
 -- PTTL of its lock}.
 --
 -- The attempts are in no particular order, and each has an `outcome`. The completion is nil, or
--- {holder, occurrence or nil, ms left or nil if it is permanent, when it completed (Unix us)}.
+-- {holder, occurrence or nil, next occurrence or nil, ms left or nil if it is permanent, when it
+-- completed (Unix us)}.
 local lock, history, completion_key = KEYS[1], KEYS[2], KEYS[3]
 
 local current_owner = redis.call('GET', lock)
@@ -23,6 +24,12 @@ local stored = read_completion(completion_key, math.floor(now_us / 1000))
 local completion = false
 if stored then
   local left_ms = not stored.is_permanent and stored.left_ms
-  completion = {stored.holder, stored.occurrence_ms or false, left_ms, stored.completed_us}
+  completion = {
+    stored.holder,
+    stored.occurrence_ms or false,
+    stored.next_occurrence_ms or false,
+    left_ms,
+    stored.completed_us,
+  }
 end
 return {now_us, reply, completion, redis.call('PTTL', lock)}
