@@ -706,13 +706,12 @@ fn standalone_invalid_name_or_expiry_is_rejected_before_anything_is_sent() {
 #[test]
 fn replicated_write_without_an_acknowledgment_is_indeterminate() -> TestResult {
     let servers = Replicated::start();
-    let value = value::<u32>(&servers);
-    let lose_acknowledgment = || servers.proxy().once(named("WAIT"), reply_with(":0"));
+    // The write keeps asking for the rest of its lease.
+    let client = servers.builder().ttl(secs(3)).build()?;
+    let value = client.shared_value::<u32>(NAME);
     let result = value.update(|count| {
         *count += 1;
-        // A commit waits briefly at first, and then for longer.
-        lose_acknowledgment();
-        lose_acknowledgment();
+        servers.proxy().always(named("WAIT"), reply_with(":0"));
     });
     let error = assert_err(result, Replication);
     assert!(error.is_indeterminate(), "{error:?}");

@@ -6,7 +6,7 @@
 //! | The attempts so far | Until the next one | Retried for |
 //! |---|---|---|
 //! | Have certainly not run, as on a full server | A new watchdog renews the lease | An outage |
-//! | May have run | Nothing does, because the script's own release would look like a loss | The rest of the lease |
+//! | May have run | Nothing does, because the script's own release would look like a loss | The rest of the lease, but at least one I/O timeout |
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,10 +15,10 @@ use std::time::Instant;
 use super::RawGuard;
 use super::transaction::{end_leases, pause};
 use super::verdict::interpret;
-use crate::backend::{Backend, Cause, Failure, Hazard};
+use crate::backend::{Backend, Budget, Cause, Failure, Hazard};
 use crate::error::{Delivery, ErrorKind, LossReason, Result};
 use crate::protocol::{Change, Command, Ownership, Store, StoreReply, StoredValue, mutex_conflict};
-use crate::timing::{POLL_INTERVAL, RETRY_DELAY};
+use crate::timing::{Backoff, POLL_INTERVAL, RETRY_DELAY};
 
 impl RawGuard {
     /// Returns the shared value, if it has come with the grant.
@@ -50,8 +50,7 @@ impl RawGuard {
                 is_released,
             } => {
                 if is_released {
-                    let verdict = interpret(Ok(Ownership::Held), Hazard::None, || None);
-                    self.end_used(None).conclude(verdict);
+                    self.conclude_release();
                 }
                 Ok(existed)
             }
@@ -63,15 +62,29 @@ impl RawGuard {
         }
     }
 
+    /// Ends the lease, whose lock the script has released.
+    ///
+    /// The lock was held until then, but the reply may have waited for replicas past the deadline.
+    /// Moving that avoids the report of a loss. It is safe because nothing uses the lease any longer.
+    fn conclude_release(&mut self) {
+        let state = &self.lease.state;
+        let now = state.context.clock.now();
+        state.deadline.raise(now + state.policy().ttl());
+        let verdict = interpret(Ok(Ownership::Held), Hazard::None, || None);
+        self.end_used(None).conclude(verdict);
+    }
+
     /// Sends `command`, and rides out an outage as a transaction does.
     fn send_store(&mut self, command: &mut Store) -> Result<StoreReply> {
         let state = self.lease.state.clone();
         let backend = self.client.backend.clone();
         let give_up_at = Instant::now() + state.policy().max_outage();
-        let mut backoff = RETRY_DELAY;
+        let mut backoff = Backoff::new(RETRY_DELAY, POLL_INTERVAL);
         loop {
             self.join_watchdog()?;
-            let failure = match attempt(&backend, command) {
+            // Nothing renews the lease now, so a dead connection must leave time for another one.
+            let budget = backend.config.timeouts.budget_within(state.remaining() / 2);
+            let failure = match attempt(&backend, command, budget) {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
@@ -85,8 +98,8 @@ impl RawGuard {
             if let Some((slot, _)) = &mut self.held {
                 *slot = self.client.starter.watch(state.clone());
             }
-            pause(&state, give_up_at.min(Instant::now() + backoff))?;
-            backoff = POLL_INTERVAL.min(2 * backoff);
+            let now = Instant::now();
+            pause(&state, now + backoff.next_pause(now, Some(give_up_at)))?;
         }
     }
 
@@ -107,7 +120,8 @@ impl RawGuard {
     }
 
     /// Resends `command` after a `failure` that leaves its outcome unknown. The script either finds
-    /// its receipt, or still holds the lock and writes for the first time.
+    /// its receipt, or still holds the lock and writes for the first time. A receipt outlasts the
+    /// lease, and the copy that finds it waits for the replicas again.
     fn settle(
         &self,
         command: &Store,
@@ -116,39 +130,41 @@ impl RawGuard {
     ) -> Result<StoreReply> {
         let state = &self.lease.state;
         let backend = &self.client.backend;
-        let give_up_at = give_up_at.min(Instant::now() + state.remaining());
-        let mut backoff = RETRY_DELAY;
+        let patience = state.remaining().max(backend.config.timeouts.io);
+        let give_up_at = give_up_at.min(Instant::now() + patience);
+        let mut backoff = Backoff::new(RETRY_DELAY, POLL_INTERVAL);
+        let is_unreplicated = |failure: &Failure| failure.error.kind() == ErrorKind::Replication;
         loop {
-            if failure.error.kind() == ErrorKind::Replication {
-                // The primary has the write, but `min_replicas` is not met.
-                return Err(failure.into_write_error());
-            }
             // A stalled server runs the first copy as soon as it resumes. The next one should be
-            // waiting for it by then, before other writes push the receipt out.
+            // waiting for it by then, before other writes push the receipt out. The same goes for
+            // a stalled replica, which holds up those writes.
             let mut retry_at = Instant::now();
-            if failure.cause != Cause::TimedOut {
-                retry_at += backoff;
-                backoff = POLL_INTERVAL.min(2 * backoff);
+            if failure.cause != Cause::TimedOut && !is_unreplicated(&failure) {
+                retry_at += backoff.next_pause(retry_at, None);
             }
             let may_retry = failure.is_transient() && command.is_retry_safe();
             if !may_retry || retry_at >= give_up_at || pause(state, retry_at).is_err() {
                 break;
             }
-            failure = match backend.execute(command, backend.budget().capped_at(give_up_at)) {
+            failure = match backend.execute(command, backend.budget()) {
                 Ok(reply @ StoreReply::Stored { .. }) => return Ok(reply),
                 // This says nothing about the earlier copy, whose receipt may be gone.
                 Ok(_) => break,
                 Err(next) => next.after(Delivery::MaybeApplied),
             };
         }
+        if is_unreplicated(&failure) {
+            // The primary has the write, but `min_replicas` is not met.
+            return Err(failure.into_write_error());
+        }
         Err(end_leases(&[&self.lease], &failure))
     }
 }
 
 /// Sends `command`, and again without its release if the slot is migrating.
-fn attempt(backend: &Backend, command: &mut Store) -> Result<StoreReply, Failure> {
+fn attempt(backend: &Backend, command: &mut Store, budget: Budget) -> Result<StoreReply, Failure> {
     command.keeps_lock = false;
-    let failure = match backend.execute(command, backend.budget()) {
+    let failure = match backend.execute(command, budget) {
         Err(failure) if failure.cause == Cause::Migrating => failure,
         result => return result,
     };

@@ -74,6 +74,57 @@ fn write_outlasts_a_stall_of_several_timeouts() -> TestResult {
 }
 
 #[test]
+fn write_waits_for_a_required_replica_for_several_timeouts() -> TestResult {
+    let servers = Standalone::start();
+    let port = servers.server.port().to_string();
+    let replica = Server::start_with(["--replicaof", "127.0.0.1", &port])?;
+    wait_for_sync(&servers.server);
+    let builder = servers.builder().min_replicas(1).io_timeout(ms(500));
+    let value = builder.build()?.shared_value::<u32>(NAME);
+    value.set(&1)?;
+    let stores = servers.proxy.count(is_store);
+    thread::scope(|scope| {
+        let update = scope.spawn(|| {
+            value.update(|count| {
+                *count += 1;
+                replica.pause().unwrap();
+            })
+        });
+        eventually("the write is retried twice", || {
+            servers.proxy.count(is_store) >= stores + 3 || update.is_finished()
+        });
+        replica.resume().unwrap();
+        update.join().unwrap()
+    })?;
+    assert_eq!(replica.query::<u32>(&format!("GET {NAME}")), 2);
+    Ok(())
+}
+
+#[test]
+fn dead_connection_does_not_use_up_a_lease_that_is_shorter_than_the_timeout() -> TestResult {
+    let servers = Standalone::start();
+    load_scripts(&mut servers.connection(), &["value/"]);
+    let builder = servers.builder().ttl(secs(4)).io_timeout(secs(10));
+    let value = builder.build()?.shared_value::<u32>(NAME);
+    let fault = servers.proxy.once(is_store, Action::DropRequest);
+    assert_eq!((increment(&value)?, value.get()?, fault.hits()), (1, 1, 1));
+    Ok(())
+}
+
+#[test]
+fn reply_that_arrives_after_the_deadline_is_not_a_loss() -> TestResult {
+    let servers = Standalone::start();
+    load_scripts(&mut servers.connection(), &["value/"]);
+    let ttl = secs(2);
+    let client = servers.builder().ttl(ttl).io_timeout(secs(10)).build()?;
+    let value = client.shared_value::<u32>(NAME);
+    servers.proxy.always(is_store, Action::DelayReply(ttl));
+    assert_eq!((increment(&value)?, value.get()?), (1, 1));
+    assert_eq!(client.metrics().lost, 0);
+    Ok(())
+}
+
+#[test]
 fn full_server_delays_the_write_and_the_lease_is_renewed_meanwhile() -> TestResult {
     let servers = Standalone::start();
     let client = servers.client_with_ttl(secs(6));
