@@ -53,8 +53,9 @@ impl Machine {
     }
 
     pub(super) fn info(&self, field: &str) -> Option<String> {
-        // A change of role closes the connection.
-        let info = try_query::<redis::InfoDict>(&mut self.server.connection(), "INFO");
+        // A change of role closes the connection, even while it is being opened.
+        let client = redis::Client::open(self.server.url()).unwrap();
+        let info = try_query::<redis::InfoDict>(&mut client.get_connection().ok()?, "INFO");
         info.ok()?.get(field)
     }
 
