@@ -13,7 +13,7 @@ use crate::backend::{Failure, Hold};
 use crate::error::Delivery;
 use crate::protocol::{Ownership, Renew};
 use crate::raw::client::ClientInner;
-use crate::timing::{MAX_REPLICA_LAG, MAX_VERDICT_WAIT};
+use crate::timing::{MAX_VERDICT_WAIT, is_long_hold};
 use crate::util::clock::BootTime;
 use crate::util::signal::Signal;
 
@@ -56,12 +56,8 @@ impl<'a> HeldGrant<'a> {
 
     /// Returns when the lease of a confirmed grant begins. After a failure, it needs a rollback.
     pub(super) fn finish(&self) -> Result<BootTime, Failure> {
-        let long_hold = MAX_REPLICA_LAG.min(self.renew.ttl / 3);
-        if self
-            .held_since
-            .get()
-            .is_some_and(|since| since.elapsed() >= long_hold)
-        {
+        let is_long = |since: Instant| is_long_hold(since.elapsed(), self.renew.ttl);
+        if self.held_since.get().is_some_and(is_long) {
             self.renew()?;
         }
         Ok(self.leased_at.get())

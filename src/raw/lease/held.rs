@@ -40,6 +40,10 @@ impl<'a> HeldLease<'a> {
         }
     }
 
+    pub(super) fn was_held(&self) -> bool {
+        self.was_held.get()
+    }
+
     /// Calls `send` with this hold. If the hold ends in a failover, which has used up `budget`, it
     /// calls `send` once more with a new one.
     pub(in crate::raw) fn send(

@@ -140,6 +140,23 @@ fn extension_keeps_its_lease_during_the_hold(
     Ok(())
 }
 
+/// The caller plans its next extension from the moment that this one returns.
+#[test]
+#[ignore = "long tier"]
+fn extension_counts_from_the_end_of_its_hold() -> TestResult {
+    const LEASE: Duration = secs(60);
+    let shard = Shard::start(Sentinel);
+    let mutex = shard.client().mutex("job");
+    let guard = mutex.with_options(fixed_lease(LEASE / 2)).lock()?;
+    shard.successor().server.kill()?;
+    let started_at = Instant::now();
+    guard.lease().extend(LEASE)?;
+    // The hold lasts for three seconds. A stall can only make this sum larger.
+    let ends_after = guard.lease().remaining() + started_at.elapsed();
+    assert!(ends_after > LEASE + secs(2), "{ends_after:?}");
+    Ok(())
+}
+
 /// Otherwise, each would pause in turn, while it has the lock.
 #[rstest]
 #[ignore = "long tier"]
