@@ -13,12 +13,19 @@ end
 retain(state)
 local orphans = revoke_expired(state)
 if not takes_whole_limit(owner) then
-  -- This holder cannot know whether it has company, so it counts as alone until another appears.
-  -- The others must still find the record behind, and so must the waiters that have seen them.
+  -- This holder cannot know whether it has company, so the cooldown lasts until all holders that
+  -- have appeared have released. The others must still find the record behind, and so must the
+  -- waiters that have seen them.
+  local MAX_COMPANY_LENGTH = 40000 -- about a thousand holders
   testimony.token = '0'
   local protection = redis.call('HGET', keys.record, 'blocked')
-  local protects_others = is_protected(state, protection) and field(protection, 'owner') ~= owner
-  if protects_others or orphans > 1 then
+  local is_unbounded = orphans > 1
+  if is_protected(state, protection) then
+    local owners = field(protection, 'owner')
+    is_unbounded = is_unbounded or not owners or #owners > MAX_COMPANY_LENGTH
+    testimony.company = owners and without_owner(owners, owner)
+  end
+  if is_unbounded then
     testimony.share = format_integer(permit_limit(owner))
   end
 end

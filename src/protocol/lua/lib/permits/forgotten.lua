@@ -2,7 +2,7 @@
 --
 -- A sighting describes one holder, because its cost must not depend on their number. Its `share` is
 -- the number of permits that the protective cooldown takes, followed by '!' if no other holder can
--- exist. Only then may that holder's release end the cooldown.
+-- exist, except for its `company`. Only then may their releases end the cooldown.
 
 -- Returns the token of a sighting, given the record's `fencing` and `renewed`. Any holder's renewal
 -- raises it, so a lost one is noticed even if the sighting describes another holder.
@@ -73,7 +73,7 @@ local function protect(state, seen)
   add_lease(state, lease, expiry_ms)
   local entry = 'lease=' .. lease
   if is_alone then
-    entry = entry .. ' owner=' .. owner
+    entry = entry .. ' owner=' .. owner .. (seen.company and ',' .. seen.company or '')
   end
   redis.call('HSET', record, 'blocked', entry)
   retain(state)

@@ -9,8 +9,8 @@
 --              `crashed`, and an entry `holder:OWNER` for each holder. For forgotten.lua, `renewed`
 --              has the time of the latest renewal (us), `reserved` the owner ID and the expiry of
 --              the latest reservation, and the entry `blocked` names the `lease` of the latest
---              protective cooldown and the `owner` that may end it. For recall.lua, the entry `ended`
---              has a field for each of the last forgotten holders that have released.
+--              protective cooldown and the `owner`s whose releases end it. For recall.lua, the entry
+--              `ended` has a field for each of the last forgotten holders that have released.
 --              permits/inspect.lua counts the holders, so it must know every other field.
 --
 -- The functions take the `state` that `load_state` returns.
@@ -97,10 +97,30 @@ local function is_protected(state, protection)
   return protection and live_expiry_ms(state, field(protection, 'lease') or '') ~= nil
 end
 
--- Removes the cooldown that protects `owner` alone. Returns whether there was one in force.
+-- Returns the comma-separated `owners` without `owner`, or nil if none is left.
+local function without_owner(owners, owner)
+  local list = ',' .. owners .. ','
+  local first, last = string.find(list, ',' .. owner .. ',', 1, true)
+  if first then
+    list = string.sub(list, 1, first) .. string.sub(list, last + 1)
+  end
+  return #list > 1 and string.sub(list, 2, -2) or nil
+end
+
+-- Stops protecting `owner`, and removes the cooldown if that protects nobody else. Returns whether
+-- it has removed one that was in force.
 local function end_protection(state, owner)
   local protection = redis.call('HGET', state.keys.record, 'blocked')
-  if field(protection, 'owner') ~= owner then
+  local owners = field(protection, 'owner')
+  if not owners then
+    return false
+  end
+  local others = without_owner(owners, owner)
+  if others then
+    if others ~= owners then
+      local entry = 'lease=' .. field(protection, 'lease') .. ' owner=' .. others
+      redis.call('HSET', state.keys.record, 'blocked', entry)
+    end
     return false
   end
   local was_protected = is_protected(state, protection)

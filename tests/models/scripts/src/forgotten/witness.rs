@@ -299,3 +299,21 @@ fn one_of_several_holders_does_not_speak_for_the_others() {
         assert_eq!(lock.probe(), BusyFor(TTL), "{other}");
     }
 }
+
+#[test]
+fn cooldown_ends_with_the_release_of_its_last_witness() {
+    for first_to_release in 0..3 {
+        let lock = Lock::new("permits", "1/3:");
+        let mut holders = ["a", "b", "c"].map(|name| lock.hold(name));
+        lock.erase();
+        for holder in &mut holders {
+            assert!(!holder.renew(TTL));
+        }
+        holders.rotate_left(first_to_release);
+        for holder in &mut holders {
+            assert_eq!(lock.probe(), BusyFor(TTL));
+            holder.release("none");
+        }
+        assert_eq!(lock.probe(), Clean);
+    }
+}
