@@ -185,7 +185,8 @@ fn tries_beside_a_replica(delay: Duration, prepare: fn(&Client)) -> usize {
 
 #[test]
 fn waiting_for_a_replica_does_not_make_a_moving_gate_seem_stuck() {
-    let write = |client: &Client| drop(client.mutex("earlier").lock().unwrap());
+    // A release would wait for the replica too, and would replace the measurement.
+    let write = |client: &Client| std::mem::forget(client.mutex("earlier").lock().unwrap());
     assert_eq!(tries_beside_a_replica(secs(1), write), 8);
 }
 
