@@ -109,12 +109,14 @@ impl Primaries {
         let routing = Routing::of(command, Duration::ZERO);
         let route = self.route(&command.keys().lock, routing, budget);
         let route = route.map_err(|failure| failure.after(earlier))?;
-        route.follow(budget, |node, addressing| {
+        let result = route.follow(budget, |node, addressing| {
             let reply = node.execute(addressing, command, budget);
             let result = reply.and_then(|reply| reply.confirm(command, &node.replicas, hold));
             // The next attempt has to know whether this one may have been applied.
             resolve_retry(&node.endpoint, command, earlier, result)
                 .inspect_err(|failure| earlier = failure.delivery)
-        })
+        });
+        // Finding the next primary can fail too.
+        result.map_err(|failure| failure.after(earlier))
     }
 }
