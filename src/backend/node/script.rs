@@ -9,7 +9,7 @@ use super::request::Request;
 use super::{direct, eviction};
 use crate::backend::budget::Budget;
 use crate::backend::connection::{Connection, Endpoint};
-use crate::backend::failure::Failure;
+use crate::backend::failure::{Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind, KeyProblem};
 use crate::protocol::{Command, Scope};
 
@@ -88,7 +88,11 @@ pub(super) fn conclude<C: Command>(
     if request.has_survey
         && let Some(answer) = request.replies.first()
     {
-        replicas.record_answer(request.term, answer.as_ref().ok());
+        match answer {
+            // An error reply, such as that of a busy server, says nothing about the question.
+            Err(failure) if !matches!(failure.cause, Cause::Disconnected | Cause::TimedOut) => {}
+            answer => replicas.record_answer(request.term, answer.as_ref().ok()),
+        }
     }
     let result = parse_reply(endpoint, command, reply);
     let value = resolve_retry(endpoint, command, request.earlier_delivery(), result)?;
