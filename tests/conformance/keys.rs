@@ -276,7 +276,8 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     let semaphore = client.semaphore(name, 3);
     let permit = semaphore.try_acquire()?;
     semaphore.acquire_many_with(3, ms(20)).unwrap_err();
-    permit.release()
+    permit.release()?;
+    client.shared_value::<u32>(name).set(&1)
 }
 
 #[test]
