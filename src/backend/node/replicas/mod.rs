@@ -114,10 +114,16 @@ impl Replicas {
             return None;
         }
         if state.term != term {
+            let known = state.tally.known();
             *state = State {
                 term,
                 ..State::default()
             };
+            // Nothing announces the old primary as a future replica, but it must be probed for too.
+            // It may be in sync for only a moment before it is promoted, which a survey would miss.
+            if self.pool.config.authority.is_none() {
+                state.tally.raise(known, Instant::now());
+            }
         }
         Some(state)
     }

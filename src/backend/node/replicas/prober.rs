@@ -156,7 +156,8 @@ impl Replicas {
         let mut pooled = self.pool.checkout(budget)?;
         self.pool.connect_verified(&mut pooled, budget)?;
         self.ask_primary(&self.pool, &mut pooled, budget)?;
-        if self.take_survey() {
+        // Behind one address, a new connection may lead to a new primary, whose replicas prove nothing.
+        if self.take_survey() || self.pool.config.authority.is_none() {
             self.ask_again(pooled.managed.connection()?, budget)?;
         }
         self.primacy.check(term)?;

@@ -28,6 +28,15 @@ impl Tally {
         self.expected
     }
 
+    /// Also counts the replicas that may still return.
+    pub(super) fn known(&self) -> u32 {
+        if self.is_probing {
+            self.expected.max(self.lowered_from)
+        } else {
+            self.expected
+        }
+    }
+
     pub(super) fn is_probing(&self) -> bool {
         self.is_probing
     }
