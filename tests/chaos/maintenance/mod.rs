@@ -3,6 +3,8 @@
 //! Unlike the soak runs, these tests excuse nothing. No confirmed write may be lost, no lock may
 //! have two holders, look busy while it is free or stay locked after its release, and no call may
 //! fail. The one exception is a commit during a failover, which may be indeterminate.
+//! Behind one address, no new process runs between a promotion and the switch of the address, which
+//! is a documented limit.
 //!
 //! `LEASEHOLD_UPGRADES` sets the number of rolling upgrades in each `serial_` test.
 
@@ -27,7 +29,7 @@ use self::user::shared_list;
 fn assert_unharmed(topology: Topology, replicas: usize, events: &[Event]) {
     let servers = Servers::start(topology, replicas);
     let spec = servers.spec();
-    let records = Traffic::during(&spec, |traffic| {
+    let records = Traffic::during(&servers, |traffic| {
         for event in events {
             event.apply(&servers, traffic);
         }

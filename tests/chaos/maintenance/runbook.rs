@@ -39,6 +39,7 @@ pub(super) fn upgrade(servers: &Servers) {
 
 /// Runs `script`, which fails over once.
 fn run(servers: &Servers, script: &str) {
+    servers.wait_until_replaceable();
     let fail_over = match servers.topology {
         Topology::Sentinel => block_with("SENTINEL FAILOVER"),
         Topology::Cluster => block_with("CLUSTER FAILOVER"),

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::PathBuf;
 
+use parking_lot::Mutex;
 use test_support::prelude::*;
 
 /// The hash tag of all names. It selects the shard that has the replicas.
@@ -12,6 +13,8 @@ pub(super) const TAG: &str = "{b}";
 const SAVED_CONFIG: &str = "saved.conf";
 /// Long enough for clients to stop waiting for a replica.
 const DOWNTIME: Duration = secs(3);
+/// A cluster does not vote to replace one primary twice within two `cluster-node-timeout`s.
+const VOTE_INTERVAL: Duration = secs(30);
 /// How long an address keeps leading to the old primary after a promotion.
 const SWITCH_DELAY: Duration = ms(500);
 
@@ -27,6 +30,8 @@ pub(super) enum Topology {
 pub(super) struct Machine {
     pub(super) server: Server,
     directory: DataDirectory,
+    /// When it last stopped being the primary.
+    replaced_at: Mutex<Option<Instant>>,
 }
 
 impl Machine {
@@ -35,7 +40,11 @@ impl Machine {
         let saved = directory.path().join(SAVED_CONFIG);
         fs::write(&saved, config).unwrap();
         let server = launch(directory.path().to_str().unwrap(), saved.to_str().unwrap());
-        Self { server, directory }
+        Self {
+            server,
+            directory,
+            replaced_at: Mutex::default(),
+        }
     }
 
     fn server(config: &str) -> Self {
@@ -127,6 +136,8 @@ pub(super) struct Servers {
     /// The sentinels, or the primaries of the other two shards.
     pub(super) voters: Vec<Machine>,
     address: Option<Forwarder>,
+    /// Locked while the address leads to a primary whose replica has been promoted.
+    pub(super) switch: Mutex<()>,
 }
 
 impl Servers {
@@ -159,6 +170,7 @@ impl Servers {
             primary: AtomicUsize::new(0),
             voters,
             address,
+            switch: Mutex::default(),
         };
         this.wait_until_announced(replicas);
         this
@@ -216,9 +228,11 @@ impl Servers {
     /// Promotes the first replica as a provider does, which takes no care of the latest writes.
     pub(super) fn switch_address(&self) {
         let successor = self.replicas()[0];
+        let switch = self.switch.lock();
         successor.server.query::<()>("REPLICAOF NO ONE");
         thread::sleep(SWITCH_DELAY);
         self.address.as_ref().unwrap().switch_to(&successor.server);
+        drop(switch);
         // Open connections still lead to the old primary.
         thread::sleep(SWITCH_DELAY);
         for machine in &self.shard {
@@ -228,12 +242,21 @@ impl Servers {
         }
     }
 
+    /// Waits until the servers would agree to replace the primary.
+    pub(super) fn wait_until_replaceable(&self) {
+        let replaced_at = *self.primary().replaced_at.lock();
+        if let (Topology::Cluster, Some(at)) = (self.topology, replaced_at) {
+            thread::sleep(VOTE_INTERVAL.saturating_sub(at.elapsed()));
+        }
+    }
+
     /// Waits until a failover has left one primary, and records which.
     pub(super) fn find_new_primary(&self) {
         let old = self.primary();
         eventually_within(STOCK_TIMEOUT, "the old primary is a replica", || {
             old.has("role", "slave")
         });
+        *old.replaced_at.lock() = Some(Instant::now());
         let is_primary = |machine: &Machine| machine.has("role", "master");
         let index = self.shard.iter().position(is_primary).unwrap();
         self.primary.store(index, Ordering::SeqCst);

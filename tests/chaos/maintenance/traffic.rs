@@ -4,6 +4,7 @@ use parking_lot::Mutex;
 use test_support::prelude::*;
 
 use super::records::Records;
+use super::servers::Servers;
 use super::user::{User, Workload};
 
 /// The longest pause between the calls of one user.
@@ -36,7 +37,8 @@ pub(super) struct Traffic {
 
 impl Traffic {
     /// Makes calls before, during and after `scenario`.
-    pub(super) fn during(spec: &str, scenario: impl FnOnce(&Traffic) + Send) -> Records {
+    pub(super) fn during(servers: &Servers, scenario: impl FnOnce(&Traffic) + Send) -> Records {
+        let spec = &servers.spec();
         let traffic = Traffic::default();
         let records = Mutex::new(Records::default());
         thread::scope(|scope| {
@@ -48,7 +50,11 @@ impl Traffic {
             for_each(WORKLOADS.into_iter().enumerate(), |(id, workload)| {
                 let mut user = User::new(spec, id);
                 while !scenario.is_finished() {
+                    // A process that never saw the promoted replica cannot know that it is missing.
+                    let switch =
+                        matches!(workload, Workload::Process).then(|| servers.switch.lock());
                     user.call(workload, spec);
+                    drop(switch);
                     traffic.calls[id].fetch_add(1, Ordering::SeqCst);
                     thread::sleep(ms(fastrand::u64(..MAX_PAUSE_MS)));
                 }
