@@ -277,7 +277,7 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     let permit = semaphore.try_acquire()?;
     semaphore.acquire_many_with(3, ms(20)).unwrap_err();
     permit.release()?;
-    client.shared_value::<u32>(name).set(&1)
+    client.shared_value::<u32>(name).remove().map(drop)
 }
 
 #[test]
