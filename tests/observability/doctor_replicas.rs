@@ -470,7 +470,9 @@ fn notes_a_working_replica_that_is_not_announced(
         Kind::Cluster => {
             let id: String = replica.query("CLUSTER MYID");
             let forget = format!("CLUSTER FORGET {id}");
-            deployment.primary().query::<()>(&forget);
+            // The slot map can come from any node.
+            let (_, others) = deployment.nodes.split_last().unwrap();
+            others.iter().for_each(|node| node.query::<()>(&forget));
         }
     }
     eventually("the replica is missed", || {
