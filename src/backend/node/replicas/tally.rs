@@ -15,6 +15,8 @@ const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct Tally {
     expected: u32,
+    /// The highest number since probing last ran its course.
+    most: u32,
     is_probing: bool,
     /// When the number was last lowered, and what it was before.
     lowered_at: Option<Instant>,
@@ -30,11 +32,7 @@ impl Tally {
 
     /// Also counts the replicas that may still return.
     pub(super) fn known(&self) -> u32 {
-        if self.is_probing {
-            self.expected.max(self.lowered_from)
-        } else {
-            self.expected
-        }
+        self.expected.max(self.most)
     }
 
     pub(super) fn is_probing(&self) -> bool {
@@ -51,6 +49,9 @@ impl Tally {
         // A dead replica drops off the lists, and is back on them before it has caught up. Probing
         // for a while longer keeps its restart from causing a second shortfall.
         self.is_probing = self.expected < listed || self.lowered_at.is_some_and(is_recent);
+        if !self.is_probing {
+            self.most = self.expected;
+        }
     }
 
     /// Expects at least `count` replicas, except during a backoff.
@@ -62,6 +63,7 @@ impl Tally {
 
     /// Leaves behind all replicas but the `count` that have acknowledged.
     pub(super) fn lower(&mut self, count: u32, now: Instant) {
+        self.most = self.known();
         self.lowered_from = self.expected;
         self.expected = count;
         self.is_probing = true;
@@ -122,6 +124,16 @@ mod tests {
         assert_eq!(tally.expected(), 2);
         tally.on_listed(2, at(1002));
         assert!(!tally.is_probing());
+    }
+
+    #[test]
+    fn replicas_are_known_until_probing_has_run_its_course() {
+        let (mut tally, at) = two_replicas();
+        tally.lower(1, at(0));
+        tally.lower(0, at(5));
+        assert_eq!(tally.known(), 2);
+        tally.on_listed(0, at(65));
+        assert_eq!(tally.known(), 0);
     }
 
     #[test]
