@@ -4,6 +4,7 @@
 //! of a write would lose that write's reply. It also answers the check for eviction, which has to
 //! ask anyway. Later questions go along with a write, so they cost no round trip.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use redis::{InfoDict, Value};
@@ -31,6 +32,8 @@ pub(super) struct Listing {
     connected: u32,
     /// The number of those that also keep reporting.
     pub(super) online: u32,
+    /// Their addresses.
+    addresses: BTreeSet<String>,
     /// The ID of the server's history, which a promotion or a restart changes. A replica has none.
     history: Option<String>,
 }
@@ -48,10 +51,17 @@ impl Listing {
                 .split(',')
                 .find_map(|field| field.strip_prefix("lag="));
             let lag = lag.and_then(|lag| lag.parse().ok()).unwrap_or(0);
+            let address = replica.split(",state=").next().unwrap_or_default();
+            listing.addresses.insert(address.to_owned());
             listing.connected += 1;
             listing.online += u32::from(lag <= MAX_SILENT_SECONDS);
         }
         listing
+    }
+
+    /// Whether one replica has gone since `old`, and another has come that could answer for it.
+    fn has_swapped_since(&self, old: &Self) -> bool {
+        !self.addresses.is_superset(&old.addresses) && !self.addresses.is_subset(&old.addresses)
     }
 }
 
@@ -113,17 +123,18 @@ impl Replicas {
     }
 
     /// Returns whether the caller should send the [`question`] along with its request, and pass the
-    /// reply to [`record_answer`](Self::record_answer). That is one caller in each interval.
+    /// reply to [`record_answer`](Self::record_answer). That is normally one caller in each interval.
     pub(in crate::backend::node) fn take_survey(&self) -> bool {
         let endpoint = self.pool.endpoint();
         let now = Instant::now();
         let Some(mut state) = self.state(endpoint.term()) else {
             return false;
         };
-        if state
-            .surveyed_at
-            .is_none_or(|at| now < at + SURVEY_INTERVAL)
-        {
+        // Behind one address, a missing replica could return and hide a promotion at any moment.
+        let is_urgent = self.pool.config.authority.is_none()
+            && (1..state.tally.known()).contains(&state.tally.expected());
+        let is_due = |at: Instant| is_urgent || now >= at + SURVEY_INTERVAL;
+        if !state.surveyed_at.is_some_and(is_due) {
             return false;
         }
         state.surveyed_at = Some(now);
@@ -167,6 +178,13 @@ impl Replicas {
             {
                 self.pool.endpoint().begin_term();
                 return;
+            }
+            if state
+                .listing
+                .as_ref()
+                .is_some_and(|old| listing.has_swapped_since(old))
+            {
+                state.tally.raise(listing.online + 1, Instant::now());
             }
         }
         state.listing = Some(listing);
