@@ -288,6 +288,8 @@ fn locks_and_jobs_work_through_twemproxy() -> TestResult {
     std::fs::write(&path, config)?;
     let mut command = Command::new("nutcracker");
     command.arg("-c").arg(&path).stderr(Stdio::null());
+    // Debian's build fails without its log directory.
+    command.args(["-o", "/dev/null"]);
     command.args(["-a", "127.0.0.1", "-s", &statistics.number().to_string()]);
     let Ok(_proxy) = command.spawn().map(Twemproxy) else {
         skip("requires nutcracker");

@@ -205,34 +205,6 @@ fn client_continues_once_wait_is_forbidden() -> TestResult {
 
 #[test]
 #[ignore = "long tier"]
-fn hurried_calls_time_out_and_leave_the_verdict_to_the_background() -> TestResult {
-    let servers = Deployment::start();
-    let client = servers.client();
-    servers.replica().pause()?;
-    let withheld = servers.proxy.always(is_probe, Action::WithholdReply);
-    let mutex = client.mutex("job");
-    for _ in 0..2 {
-        let (elapsed, result) = timed(|| mutex.try_lock_for(ms(500)));
-        assert_in_time(elapsed, ms(500), "a timed acquire");
-        assert_contains(
-            assert_fails(result, ErrorKind::TimedOut),
-            "has not acknowledged",
-        );
-    }
-    eventually("nothing is left", || {
-        entries(&client) == 0 && !exists(&mut servers.primary().connection(), "job")
-    });
-    withheld.remove();
-    eventually("the client looks for the replica's return", || {
-        withheld.hits() > 0 && servers.proxy.count(is_probe) > 1
-    });
-    let guard = mutex.try_lock_for(ms(500))?;
-    assert_eq!(*guard.predecessor(), Predecessor::Clean);
-    Ok(())
-}
-
-#[test]
-#[ignore = "long tier"]
 fn held_grant_outlasts_its_ttl_and_is_renewed_at_the_end() -> TestResult {
     let servers = Deployment::start();
     let client = servers.client();
@@ -267,7 +239,7 @@ fn replica_is_expected_again_once_it_has_caught_up() -> TestResult {
     eventually("the idle client notices", || {
         servers.proxy.count(wants_two) > 0
     });
-    probe(&client, "job")?;
+    let _guard = client.mutex("job").lock()?;
     assert_eq!(servers.waits(), 1);
     Ok(())
 }

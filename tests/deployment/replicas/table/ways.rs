@@ -227,6 +227,8 @@ fn transaction(_: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
 fn shared_value(shard: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
     let client = warm_client(builder)?;
     let value = client.shared_value::<u32>(COUNT);
+    // This loads the script.
+    value.set(&0)?;
     // The first request after the closure that commits anything is the one that stores the value.
     let has_changed = Arc::new(AtomicBool::new(false));
     let is_request = {
