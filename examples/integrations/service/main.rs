@@ -24,7 +24,7 @@ use signal_hook::iterator::Signals;
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 /// How long a request waits for its accounts.
-const PATIENCE: Duration = Duration::from_secs(2);
+const MAX_WAIT: Duration = Duration::from_secs(2);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
@@ -119,7 +119,7 @@ fn check_readiness(client: &Client) -> Result<()> {
     // With this many permits, a host that dies during its check does not fail those of the others.
     client
         .semaphore("ready", 1000)
-        .try_acquire_for(PATIENCE)?
+        .try_acquire_for(MAX_WAIT)?
         .release()
 }
 
@@ -148,7 +148,7 @@ fn try_transfer(
 ) -> Result<(u16, String)> {
     let guard = client
         .multi_mutex(accounts.map(lock_name))
-        .try_lock_for(PATIENCE)?;
+        .try_lock_for(MAX_WAIT)?;
     let [from, to] = accounts.map(balance_key);
     let mut read = redis::pipe();
     read.get(&from).get(&to).sismember("{bank}:transfers", id);
@@ -171,7 +171,7 @@ fn try_transfer(
 fn balances(client: &Client, accounts: &[&str]) -> Result<Vec<i64>> {
     let guard = client
         .multi_mutex(accounts.iter().copied().map(lock_name))
-        .try_lock_for(PATIENCE)?;
+        .try_lock_for(MAX_WAIT)?;
     let mut read = redis::pipe();
     for account in accounts {
         read.get(balance_key(account));

@@ -130,8 +130,8 @@ impl RawGuard {
     ) -> Result<StoreReply> {
         let state = &self.lease.state;
         let backend = &self.client.backend;
-        let patience = state.remaining().max(backend.config.timeouts.io);
-        let give_up_at = give_up_at.min(Instant::now() + patience);
+        let timeout = state.remaining().max(backend.config.timeouts.io);
+        let give_up_at = give_up_at.min(Instant::now() + timeout);
         let mut backoff = Backoff::new(RETRY_DELAY, POLL_INTERVAL);
         let is_unreplicated = |failure: &Failure| failure.error.kind() == ErrorKind::Replication;
         loop {

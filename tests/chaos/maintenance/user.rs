@@ -11,7 +11,7 @@ use super::servers::TAG;
 use crate::chaos::history::{Commit, Mode, Operation, Time, micros, now};
 
 /// A lock that stays busy for this long is stuck. Every pause is shorter, and every TTL longer.
-const PATIENCE: Duration = secs(20);
+const MAX_WAIT: Duration = secs(20);
 /// A few scheduler stalls of this length can use up the time of a call that does not wait.
 const MAX_STALL: Duration = ms(50);
 const CRITICAL_SECTION: Duration = ms(20);
@@ -88,7 +88,7 @@ impl User {
 
     fn contend(&mut self, kind: LockType, name: &str) -> Result<()> {
         let lock = kind.of(&self.client, &format!("{TAG}{name}"));
-        let guard = lock.try_lock_for(PATIENCE)?;
+        let guard = lock.try_lock_for(MAX_WAIT)?;
         let mode = match kind {
             LockType::Read => Mode::Shared,
             LockType::Permits => Mode::Permits { count: 2, limit: 3 },
@@ -100,14 +100,14 @@ impl User {
 
     fn set(&mut self) -> Result<()> {
         let names = ["mutex", "second", "third"].map(|name| format!("{TAG}{name}"));
-        let guard = self.client.multi_mutex(names).try_lock_for(PATIENCE)?;
+        let guard = self.client.multi_mutex(names).try_lock_for(MAX_WAIT)?;
         self.work(guard.leases(), Mode::Exclusive, false);
         guard.unlock()
     }
 
     fn downgrade(&mut self) -> Result<()> {
         let lock = self.client.rw_lock(format!("{TAG}rwlock"));
-        let writer = lock.try_write_for(PATIENCE)?;
+        let writer = lock.try_write_for(MAX_WAIT)?;
         self.work(&[writer.lease().clone()], Mode::Exclusive, false);
         let reader = writer.downgrade()?;
         self.work(&[reader.lease().clone()], Mode::Shared, true);
