@@ -128,12 +128,17 @@ impl Replicas {
         if acknowledged >= expected {
             return Ok(());
         }
+        let before = self.state(inquiry.term).and_then(|it| it.listing.clone());
         let until = hold_until(inquiry.written_at, probed_at);
         let caught_up = self.rule_out_failover(connection, inquiry, expected, until)?;
         let acknowledged = acknowledged.max(caught_up);
 
         let mut state = self.state(inquiry.term).ok_or_else(|| self.replaced())?;
-        if acknowledged >= state.tally.expected() {
+        // If the missing replica has returned, and another has gone, that may just have been promoted.
+        // It has these writes, but later ones need an inquiry of their own.
+        let listings = state.listing.as_ref().zip(before.as_ref());
+        let has_swapped = listings.is_some_and(|(now, before)| now.has_swapped_since(before));
+        if has_swapped || acknowledged >= state.tally.expected() {
             return Ok(());
         }
         state.tally.lower(acknowledged, Instant::now());

@@ -26,7 +26,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SILENT_SECONDS: u64 = 2;
 
 /// What a server says about its replicas.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Listing {
     /// The number of those that have finished their initial sync.
     connected: u32,
@@ -60,7 +60,7 @@ impl Listing {
     }
 
     /// Whether one replica has gone since `old`, and another has come that could answer for it.
-    fn has_swapped_since(&self, old: &Self) -> bool {
+    pub(super) fn has_swapped_since(&self, old: &Self) -> bool {
         !self.addresses.is_superset(&old.addresses) && !self.addresses.is_subset(&old.addresses)
     }
 }
