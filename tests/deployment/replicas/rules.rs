@@ -1,7 +1,6 @@
 //! Which requests wait for how many replicas, and when a reply that they lack counts.
 
 use leasehold::Error;
-use leasehold::testing::entries;
 use rstest::rstest;
 use test_support::prelude::*;
 
