@@ -83,9 +83,8 @@ fn yielded_attempt_must_never_win() {
 
 #[test]
 fn renewal_must_match_the_attempt() {
-    let old = "if redis.call('GET', lock) ~= owner then";
-    let new =
-        "if string.match(redis.call('GET', lock) or '', '^%w+#') ~= owner:match('^%w+#') then";
+    let old = "if value == owner then\n  -- A delayed renewal";
+    let new = "if string.match(value or '', '^%w+#') == owner:match('^%w+#') then\n  --";
     with_mutation(Votes, 1073, old, new);
 }
 
