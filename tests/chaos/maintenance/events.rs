@@ -37,10 +37,7 @@ impl Event {
             traffic.wait_for_progress();
         };
         match self {
-            Event::PlannedFailover => {
-                servers.wait_for_sync();
-                runbook::fail_over(servers);
-            }
+            Event::PlannedFailover => runbook::fail_over(servers),
             Event::RollingUpgrade => runbook::upgrade(servers),
             Event::ReplicaDies => {
                 replica.server.kill().unwrap();

@@ -27,7 +27,8 @@ fn block_with(text: &str) -> &'static str {
 }
 
 pub(super) fn fail_over(servers: &Servers) {
-    run(servers, "fail_over");
+    let script = r#"for replica in $REPLICAS; do wait_for_sync "$replica"; done; fail_over"#;
+    run(servers, script);
 }
 
 pub(super) fn upgrade(servers: &Servers) {
@@ -52,9 +53,10 @@ fn run(servers: &Servers, script: &str) {
     let inherited = env::var_os("PATH").unwrap();
     let beside_server = Path::new(&program).parent().unwrap().to_owned();
     let path = iter::once(beside_server).chain(env::split_paths(&inherited));
+    let functions = [UPGRADE, block_with("wait_for_sync() {"), fail_over].join("\n");
     let mut shell = Command::new("sh")
         .arg("-euc")
-        .arg(["command -v redis-cli", UPGRADE, fail_over, script].join("\n"))
+        .arg(["command -v redis-cli", &functions, script].join("\n"))
         .env("PATH", env::join_paths(path).unwrap())
         .env("PRIMARY", url(servers.primary()))
         .env("REPLICAS", replicas.join(" "))
