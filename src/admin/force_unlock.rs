@@ -47,7 +47,7 @@ fn revoke(lock: &RawLock, values: Vec<Vec<u8>>, fencing_token: FencingToken) -> 
         fencing_token,
     };
     let ownership = backend
-        .store()
+        .store
         .force_unlock(&command, backend.budget())
         .map_err(|failure| failure.into_write_error().about(lock.subject()))?;
     Ok(ownership == Ownership::Held)

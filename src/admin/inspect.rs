@@ -214,7 +214,7 @@ fn is_stuck(lease: &LeaseEntry) -> bool {
 pub(crate) fn inspect_set(first: &RawLock, set_id: &str) -> Result<LockInfo> {
     let gate = Inspect::new(Arc::new(first.keys()?.gate(set_id)), Question::All);
     let backend = &first.client.backend;
-    let snapshot = backend.store().inspect(&gate, backend.budget());
+    let snapshot = backend.store.inspect(&gate, backend.budget());
     let snapshot = snapshot.map_err(|failure| failure.error.for_lock(first.name()))?;
     Ok(describe_set(first, &snapshot))
 }

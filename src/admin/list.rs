@@ -29,7 +29,7 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
         match keys_of(client, found) {
             Ok(keys) => {
                 let inspect = Inspect::new(keys, Question::All);
-                backend.store().begin_inspect(inspect, budget, pipeline)
+                backend.store.begin_inspect(inspect, budget, pipeline)
             }
             Err(error) => failed(error),
         }
@@ -107,7 +107,7 @@ fn scan_node(
     let filter = Keys::glob(namespace, pattern);
     let mut names = BTreeSet::new();
     node.ping(backend.budget())?;
-    if backend.topology_kind() != TopologyKind::Cluster && is_cluster_node(backend, node)? {
+    if backend.store.kind() != TopologyKind::Cluster && is_cluster_node(backend, node)? {
         let address = node.address();
         let message = format!("{address} is a cluster node, and has only one shard's locks");
         return Err(Error::new(ErrorKind::Unsupported, message).suggesting_cluster());

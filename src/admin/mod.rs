@@ -29,7 +29,7 @@ pub(crate) fn snapshot(lock: &RawLock, question: Question) -> Result<protocol::S
     let inspect = Inspect::new(lock.keys()?, question);
     loop {
         let snapshot = backend
-            .store()
+            .store
             .inspect(&inspect, backend.budget())
             .map_err(|failure| failure.error.about(lock.subject()))?;
         if !snapshot.is_unanswered {
@@ -43,7 +43,8 @@ pub(crate) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
     let backend = &lock.client.backend;
     let keys = lock.keys()?;
     backend
-        .execute(&GetHistory { keys }, backend.budget())
+        .primaries()
+        .and_then(|primaries| primaries.execute(&GetHistory { keys }, backend.budget()))
         .map_err(|failure| failure.error.about(lock.subject()))
 }
 

@@ -19,10 +19,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
-
-use crossbeam_channel::Sender;
 
 use super::budget::{Budget, Timeouts};
 use super::config::NodeConfig;
@@ -46,12 +46,12 @@ const MAX_PENDING: usize = 16_384;
 /// The most cleanups in one pipeline, which the server should finish within [`REQUEST_TIMEOUT`].
 const MAX_PIPELINE: usize = 256;
 
-/// Where a worker sends its commands: a whole backend, or one Redlock node.
+/// Where a worker sends its commands: a whole deployment, or one Redlock node.
 pub(crate) trait CleanupTarget: Send + Sync + 'static {
     /// Returns the address of the node that serves `keys`, without any I/O.
     fn node_address(&self, keys: &Keys) -> Arc<str>;
 
-    /// Begins a release or a rollback. A whole backend reports `Held` for a rollback, whether or
+    /// Begins a release or a rollback. A whole deployment reports `Held` for a rollback, whether or
     /// not that finds the lock.
     fn begin_cleanup(
         &self,
@@ -72,22 +72,19 @@ pub(crate) trait CleanupTarget: Send + Sync + 'static {
     fn deferred_hazard(&self, cleanup: &Cleanup) -> Hazard;
 }
 
-pub(crate) struct BackgroundWorker<T> {
-    target: Arc<T>,
+/// The thread has a reference to this, because it outlives the client if it has to.
+pub(crate) struct BackgroundWorker {
+    target: Arc<dyn CleanupTarget>,
     timeouts: Timeouts,
-    worker: Worker<Pending>,
-    intake: Intake,
-}
-
-/// Where cleanups come from. The thread has a copy, because it outlives the client if it has to.
-#[derive(Clone)]
-struct Intake {
     lifetime: Duration,
+    worker: Worker<Pending>,
     unsettled: Arc<Unsettled>,
     /// Includes the cleanups that are in the channel, in a request, or awaiting their repetition.
     pending: Counter,
     /// Like `pending`, but without the repetitions.
     unanswered: Counter,
+    /// Whether a release has been left to the worker, or resent by it, since the last wait for that.
+    pub(crate) has_retries: AtomicBool,
 }
 
 struct Pending {
@@ -107,83 +104,49 @@ struct Pending {
     _pending: Counted,
 }
 
-impl<T: CleanupTarget> BackgroundWorker<T> {
-    pub(crate) fn new(target: Arc<T>, config: &NodeConfig) -> Self {
-        Self {
+impl BackgroundWorker {
+    pub(crate) fn new(target: Arc<dyn CleanupTarget>, config: &NodeConfig) -> Arc<Self> {
+        Arc::new(Self {
             target,
             timeouts: config.timeouts,
+            lifetime: config.max_ttl.unwrap_or(DEFAULT_LIFETIME),
             worker: Worker::new("leasehold-clean"),
-            intake: Intake {
-                lifetime: config.max_ttl.unwrap_or(DEFAULT_LIFETIME),
-                unsettled: config.unsettled.clone(),
-                pending: Counter::default(),
-                unanswered: Counter::default(),
-            },
-        }
+            unsettled: config.unsettled.clone(),
+            pending: Counter::default(),
+            unanswered: Counter::default(),
+            has_retries: AtomicBool::new(false),
+        })
     }
 
     pub(crate) fn has_pending(&self) -> bool {
-        self.intake.pending.get() > 0
+        self.pending.get() > 0
     }
 
     /// Blocks until the servers have answered every cleanup, though not its repetition. Returns
     /// `false` if `timeout` elapses first.
-    pub(crate) fn await_answers(&self, timeout: Duration) -> bool {
+    pub(crate) fn await_answers(self: &Arc<Self>, timeout: Duration) -> bool {
         let now = Instant::now();
-        wait_until(timeout, || {
-            self.settle(now) && self.intake.unanswered.get() == 0
-        })
+        wait_until(timeout, || self.settle(now) && self.unanswered.get() == 0)
     }
 
     /// Finds out about the unsettled cleanups up to `until`, and returns whether none of them is left.
     /// Later ones do not count, because a busy client always has some.
-    pub(crate) fn settle(&self, until: Instant) -> bool {
-        if self.intake.unsettled.is_empty() {
-            return true;
-        }
-        let is_settled = self.intake.review(until, self.worker.sender());
-        if self.has_pending() {
-            self.start();
-        }
-        is_settled
-    }
-
-    /// Returns whether an unsettled cleanup has had to be resent since the last call.
-    pub(crate) fn take_undone(&self) -> bool {
-        self.intake.unsettled.take_undone()
+    pub(crate) fn settle(self: &Arc<Self>, until: Instant) -> bool {
+        self.unsettled.review(until, |cleanup| {
+            self.submit(cleanup, None);
+            self.has_retries.store(true, SeqCst);
+        })
     }
 
     /// Has the worker look after the unsettled cleanups. Whoever has sent a cleanup calls this.
-    pub(crate) fn watch(&self) {
-        if !self.intake.unsettled.is_empty() {
+    pub(crate) fn watch(self: &Arc<Self>) {
+        if !self.unsettled.is_empty() {
             self.start();
         }
     }
 
     /// Hands `cleanup` to the worker, which sends it once `watchdog` has finished.
-    pub(crate) fn submit(&self, cleanup: Cleanup, watchdog: Option<JoinHandle<()>>) {
-        self.intake.submit(cleanup, watchdog, self.worker.sender());
-        self.start();
-    }
-
-    /// This has to follow whatever gives the thread work. Otherwise, an idle thread could exit in
-    /// between, and the cleanup would wait for the next submission, as it does if the spawn fails.
-    fn start(&self) {
-        let (target, timeouts) = (self.target.clone(), self.timeouts);
-        let (intake, sender) = (self.intake.clone(), self.worker.sender().clone());
-        let _ = self
-            .worker
-            .start(move |inbox| run(&*target, timeouts, &inbox, &intake, &sender));
-    }
-}
-
-impl Intake {
-    fn submit(
-        &self,
-        mut cleanup: Cleanup,
-        watchdog: Option<JoinHandle<()>>,
-        sender: &Sender<Pending>,
-    ) {
+    pub(crate) fn submit(self: &Arc<Self>, mut cleanup: Cleanup, watchdog: Option<JoinHandle<()>>) {
         // The server may be receiving our requests although its replies are lost. This flag makes a
         // release independent of any reply, as a rollback always is: it carries its whole script,
         // and skips the `PING` that checks an idle connection.
@@ -193,7 +156,7 @@ impl Intake {
         }
         if let Some(counted) = self.pending.try_add(MAX_PENDING) {
             let now = Instant::now();
-            let _ = sender.send(Pending {
+            let _ = self.worker.sender().send(Pending {
                 cleanup,
                 watchdog,
                 due: now,
@@ -202,96 +165,85 @@ impl Intake {
                 _pending: counted,
             });
         }
+        self.start();
     }
 
-    fn review(&self, until: Instant, sender: &Sender<Pending>) -> bool {
-        self.unsettled
-            .review(until, |cleanup| self.submit(cleanup, None, sender))
+    /// This has to follow whatever gives the thread work. Otherwise, an idle thread could exit in
+    /// between, and the cleanup would wait for the next submission, as it does if the spawn fails.
+    fn start(self: &Arc<Self>) {
+        let this = self.clone();
+        let _ = self.worker.start(move |inbox| this.run(&inbox));
     }
-}
 
-fn run(
-    target: &impl CleanupTarget,
-    timeouts: Timeouts,
-    inbox: &Inbox<Pending>,
-    intake: &Intake,
-    sender: &Sender<Pending>,
-) {
-    let submitted = &inbox.messages;
-    let mut cleanups: Vec<Pending> = Vec::new();
-    loop {
-        let next_due = cleanups.iter().map(|cleanup| cleanup.due).min();
-        let pause = if intake.unsettled.is_empty() {
-            MAX_IDLE
-        } else {
-            REVIEW_INTERVAL
-        };
-        let review_at = Instant::now() + pause;
-        if let Ok(pending) =
-            submitted.recv_deadline(next_due.map_or(review_at, |due| due.min(review_at)))
-        {
-            cleanups.push(pending);
-        }
-        intake.review(Instant::now() - REVIEW_INTERVAL, sender);
-        cleanups.extend(submitted.try_iter());
-        if cleanups.is_empty()
-            && inbox.exit_if(|| intake.unsettled.is_empty() && submitted.is_empty())
-        {
-            return;
-        }
-
-        // A failure that has to be retried ends the round for its node. With the cleanups grouped
-        // by node, a dead primary of a cluster costs the others only one timeout per round, however
-        // many cleanups are waiting for it.
-        let now = Instant::now();
-        let mut by_node = BTreeMap::<_, VecDeque<_>>::new();
-        for pending in cleanups.extract_if(.., |pending| pending.is_ready(now)) {
-            let node = target.node_address(pending.cleanup.keys());
-            by_node.entry(node).or_default().push_back(pending);
-        }
-        for due in by_node.into_values() {
-            cleanups.extend(send_all(target, timeouts, due));
-        }
-        cleanups.retain(|pending| now < pending.expires_at);
-    }
-}
-
-/// Sends the cleanups that are `due` on one node, and returns those that must be sent again.
-///
-/// One cleanup goes first, which shows that the node works. The others follow in pipelines.
-fn send_all(
-    target: &impl CleanupTarget,
-    timeouts: Timeouts,
-    mut due: VecDeque<Pending>,
-) -> Vec<Pending> {
-    let mut later = Vec::new();
-    let mut depth = 1;
-    'round: while !due.is_empty() {
-        let budget = timeouts.budget_within(REQUEST_TIMEOUT);
-        let replies = begin_all(due.iter().take(depth), |pending, pipeline| {
-            target.begin_cleanup(&pending.cleanup, budget, pipeline)
-        });
-        for reply in replies {
-            let pending = due.pop_front().expect("each reply has its cleanup");
-            let result = reply(budget);
-            let hazard = target.deferred_hazard(&pending.cleanup);
-            match follow_up(Origin::Unattended, &result, hazard) {
-                FollowUp::Done => {}
-                FollowUp::Repeat(delay) => later.extend(pending.repeat_once(delay)),
-                FollowUp::Retry => {
-                    // The others would probably fail too, so they wait for the next round. This one
-                    // goes last, because the fault may be its own, as in a slot that is being
-                    // migrated. If it always went first, the others would never be sent.
-                    due.push_back(pending);
-                    thread::sleep(retry_delay(&result));
-                    break 'round;
-                }
+    fn run(self: &Arc<Self>, inbox: &Inbox<Pending>) {
+        let submitted = &inbox.messages;
+        let mut cleanups: Vec<Pending> = Vec::new();
+        loop {
+            let pause = if self.unsettled.is_empty() {
+                MAX_IDLE
+            } else {
+                REVIEW_INTERVAL
+            };
+            let due = cleanups.iter().map(|cleanup| cleanup.due);
+            let wake_at = due.fold(Instant::now() + pause, Ord::min);
+            cleanups.extend(submitted.recv_deadline(wake_at).ok());
+            self.settle(Instant::now() - REVIEW_INTERVAL);
+            cleanups.extend(submitted.try_iter());
+            let is_idle = || self.unsettled.is_empty() && submitted.is_empty();
+            if cleanups.is_empty() && inbox.exit_if(is_idle) {
+                return;
             }
-            depth = if result.is_ok() { MAX_PIPELINE } else { 1 };
+
+            // A failure that has to be retried ends the round for its node. With the cleanups
+            // grouped by node, a dead primary of a cluster costs the others only one timeout per
+            // round, however many cleanups are waiting for it.
+            let now = Instant::now();
+            let mut by_node = BTreeMap::<_, VecDeque<_>>::new();
+            for pending in cleanups.extract_if(.., |pending| pending.is_ready(now)) {
+                let node = self.target.node_address(pending.cleanup.keys());
+                by_node.entry(node).or_default().push_back(pending);
+            }
+            for due in by_node.into_values() {
+                cleanups.extend(self.send_all(due));
+            }
+            cleanups.retain(|pending| now < pending.expires_at);
         }
     }
-    later.extend(due);
-    later
+
+    /// Sends the cleanups that are `due` on one node, and returns those that must be sent again.
+    ///
+    /// One cleanup goes first, which shows that the node works. The others follow in pipelines.
+    fn send_all(&self, mut due: VecDeque<Pending>) -> Vec<Pending> {
+        let mut later = Vec::new();
+        let mut depth = 1;
+        'round: while !due.is_empty() {
+            let budget = self.timeouts.budget_within(REQUEST_TIMEOUT);
+            let replies = begin_all(due.iter().take(depth), |pending, pipeline| {
+                self.target
+                    .begin_cleanup(&pending.cleanup, budget, pipeline)
+            });
+            for reply in replies {
+                let pending = due.pop_front().expect("each reply has its cleanup");
+                let result = reply(budget);
+                let hazard = self.target.deferred_hazard(&pending.cleanup);
+                match follow_up(Origin::Unattended, &result, hazard) {
+                    FollowUp::Done => {}
+                    FollowUp::Repeat(delay) => later.extend(pending.repeat_once(delay)),
+                    FollowUp::Retry => {
+                        // The others would probably fail too, so they wait for the next round. This
+                        // one goes last, because the fault may be its own, as in a slot that is
+                        // being migrated. If it always went first, the others would never be sent.
+                        due.push_back(pending);
+                        thread::sleep(retry_delay(&result));
+                        break 'round;
+                    }
+                }
+                depth = if result.is_ok() { MAX_PIPELINE } else { 1 };
+            }
+        }
+        later.extend(due);
+        later
+    }
 }
 
 /// Returns how long to pause after an attempt that has to be retried.

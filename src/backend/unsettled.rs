@@ -5,8 +5,6 @@
 //! the locks until their leases expire. Each is therefore remembered until the replicas are known to
 //! have it, and the `background` worker sends it again if the primary is replaced instead.
 
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -24,7 +22,6 @@ pub(crate) struct Unsettled {
     entries: Mutex<Vec<Entry>>,
     /// Needs no lock, which a fork could have left locked.
     count: Counter,
-    has_undone: AtomicBool,
 }
 
 struct Entry {
@@ -59,16 +56,10 @@ impl Unsettled {
             let lasts = (entry.outlook)();
             if lasts == Some(false) {
                 resend(entry.cleanup.clone());
-                self.has_undone.store(true, SeqCst);
             }
             is_settled &= lasts.is_some();
             lasts.is_none()
         });
         is_settled
-    }
-
-    /// Returns whether a cleanup has been resent since the last call.
-    pub(super) fn take_undone(&self) -> bool {
-        self.has_undone.swap(false, SeqCst)
     }
 }

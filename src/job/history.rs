@@ -70,14 +70,13 @@ pub(super) fn forget(lock: &RawLock) -> Result<bool> {
     }
     let backend = &lock.client.backend;
     let keys = lock.keys()?;
+    let discard = Discard {
+        keys,
+        completed,
+        last_attempt,
+    };
     backend
-        .execute(
-            &Discard {
-                keys,
-                completed,
-                last_attempt,
-            },
-            backend.budget(),
-        )
+        .primaries()
+        .and_then(|primaries| primaries.execute(&discard, backend.budget()))
         .map_err(|failure| failure.into_write_error().about(lock.subject()))
 }

@@ -15,7 +15,7 @@ pub fn lose(lease: &Lease) {
             fencing_token: lease.fencing_token(),
         };
         // If this fails, the lease expires on the server.
-        let _ = backend.store().force_unlock(&command, backend.budget());
+        let _ = backend.store.force_unlock(&command, backend.budget());
     }
 }
 

@@ -114,7 +114,7 @@ impl NodeChecks<'_> {
         self.check_silent_replicas(&info);
         census.replication_ids.insert(replication_id(&info));
         census.working_replicas.extend(working_replicas(&info));
-        if self.backend.topology_kind() == TopologyKind::Cluster {
+        if self.backend.store.kind() == TopologyKind::Cluster {
             self.check_replication(&info);
             self.check_cluster(census)?;
         } else if is_cluster(&info) {

@@ -24,7 +24,7 @@ pub(super) fn keys_on(client: &ClientHandle, node: &Arc<Node>) -> Result<Arc<Key
     for number in 0..MAX_PROBE_NAMES {
         let name = format!("{PROBE_NAME}-{number}");
         let keys = RawLock::new(client, &name, LockKind::Mutex).keys()?;
-        let serving = client.backend.store().cached_nodes(&keys);
+        let serving = client.backend.store.cached_nodes(&keys);
         if serving.iter().any(|other| Arc::ptr_eq(other, node)) {
             return Ok(keys);
         }

@@ -21,7 +21,7 @@ pub(super) fn check_majority(backend: &Backend, primaries: usize) -> Option<Find
     if primaries >= MIN_VOTERS {
         return None;
     }
-    match backend.topology_kind() {
+    match backend.store.kind() {
         TopologyKind::Standalone | TopologyKind::Sentinel => None,
         TopologyKind::Cluster => Some(Finding::advisory(
             "with fewer than three primaries, a cluster cannot elect a replacement for one",
@@ -115,7 +115,7 @@ impl NodeChecks<'_> {
 
     pub(super) fn check_failure_detection(&mut self, setting: &str, millis: u64) {
         let detection = Duration::from_millis(millis);
-        let needed = ttl_to_outlast(self.backend.topology_kind(), detection);
+        let needed = ttl_to_outlast(self.backend.store.kind(), detection);
         let ttl = self.ttl;
         if ttl < needed {
             let needed = needed.as_secs_f64().ceil();

@@ -48,7 +48,7 @@ pub(crate) enum Primaries {
 
 impl Primaries {
     /// Executes `command` on the primary that serves its keys.
-    pub(super) fn execute<C: Command>(
+    pub(crate) fn execute<C: Command>(
         &self,
         command: &C,
         budget: Budget,
@@ -57,7 +57,7 @@ impl Primaries {
     }
 
     /// Like [`execute`](Self::execute), but with a `hold` of the caller's.
-    pub(super) fn execute_with<C: Command>(
+    pub(crate) fn execute_with<C: Command>(
         &self,
         command: &C,
         budget: Budget,
@@ -67,7 +67,7 @@ impl Primaries {
     }
 
     /// Like [`execute`](Self::execute), but as part of a `pipeline`.
-    pub(super) fn begin<C: Command>(
+    pub(crate) fn begin<C: Command>(
         &self,
         command: C,
         budget: Budget,
@@ -78,7 +78,7 @@ impl Primaries {
     }
 
     /// Makes one attempt at a fenced transaction.
-    pub(super) fn transact(
+    pub(crate) fn transact(
         &self,
         transaction: &Transaction,
         round_trips: RoundTrips<'_>,
@@ -93,7 +93,7 @@ impl Primaries {
 
     /// Reads the string at `key`, without a fence.
     #[cfg(feature = "serde")]
-    pub(super) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
+    pub(crate) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
         let route = self.route(key, Routing::DEFAULT, budget)?;
         route.follow(budget, |node, addressing| {
             let reply = node.get(addressing, key, budget)?;
@@ -145,7 +145,7 @@ impl Primaries {
     }
 
     /// Returns the primary that last served `keys`, without any I/O.
-    fn cached_primary(&self, keys: &Keys) -> Option<Arc<Node>> {
+    pub(crate) fn cached_primary(&self, keys: &Keys) -> Option<Arc<Node>> {
         match self {
             Self::Standalone(node) => Some(node.clone()),
             Self::Sentinel(sentinel) => Some(sentinel.primary.clone()),

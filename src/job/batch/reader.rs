@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::admin::PIPELINE_DEPTH;
 use crate::backend::pipeline::{PendingReply, Pipeline};
-use crate::backend::{Backend, Budget};
+use crate::backend::{Budget, Primaries};
 use crate::error::Result;
 use crate::job::Job;
 use crate::protocol::{
@@ -43,7 +43,7 @@ pub(super) struct Reader<'a> {
     /// The keys of each job, at the same index.
     keys: Vec<Arc<Keys>>,
     counter: Arc<CounterKeys>,
-    backend: &'a Backend,
+    primaries: &'a Primaries,
     /// How long a read retries during an outage.
     wait: Wait,
 }
@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
             jobs,
             counter: Arc::new(CounterKeys::new(&keys, jobs.iter().any(Job::is_permanent))),
             keys,
-            backend: &jobs[0].raw.client.backend,
+            primaries: jobs[0].raw.client.backend.primaries()?,
             wait: Wait::default(),
         })
     }
@@ -114,7 +114,7 @@ impl<'a> Reader<'a> {
         let keys = self.counter.clone();
         let take = Take { keys, demand };
         self.jobs[0].raw.poll(&self.wait, |budget| {
-            let result = self.backend.execute(&take, budget);
+            let result = self.primaries.execute(&take, budget);
             if let Err(failure) = &result {
                 log::debug!(target: "leasehold", "a batch's counter failed: {}", failure.error);
             }
@@ -199,7 +199,7 @@ impl<'a> Reader<'a> {
         let mut clock_items = Vec::new();
         let mut node_of_item = Vec::with_capacity(indexes.len());
         for &index in indexes {
-            let node = self.backend.store().cached_nodes(&self.keys[index]).pop();
+            let node = self.primaries.cached_primary(&self.keys[index]);
             let node = node.as_ref().map(Arc::as_ptr);
             let position = nodes.iter().position(|known| *known == node);
             node_of_item.push(position.unwrap_or(nodes.len()));
@@ -240,7 +240,7 @@ impl<'a> Reader<'a> {
             .iter()
             .map(|&index| command(self.keys[index].clone()));
         commands
-            .map(|command| self.backend.begin(command, budget, pipeline))
+            .map(|command| self.primaries.begin(command, budget, pipeline))
             .collect()
     }
 

@@ -72,7 +72,7 @@ impl<'a> HeldGrant<'a> {
         };
         let sent_at = self.client.context.clock.now();
         let budget = backend.budget();
-        let failure = match backend.store().renew(&renew, budget, &budget) {
+        let failure = match backend.store.renew(&renew, budget, &budget) {
             Ok(Ownership::Held) => {
                 self.leased_at.set(sent_at);
                 return Ok(());

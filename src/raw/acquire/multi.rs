@@ -186,7 +186,7 @@ fn next_without_waiting<'a>(
     if held == 0 {
         return &requests[..1];
     }
-    let shard = |request: &AcquireRequest| client.backend.store().node_address(&request.keys);
+    let shard = |request: &AcquireRequest| client.backend.store.node_address(&request.keys);
     let mut runs = requests[held..].chunk_by(|a, b| shard(a) == shard(b));
     runs.next().expect("a mutex is left")
 }

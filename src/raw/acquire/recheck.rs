@@ -45,7 +45,7 @@ fn ask(client: &ClientInner, leases: &[Lease], call: &Call) -> Result<(), Failur
         let inspect = Inspect::new(lease.keys().clone(), Question::Lease(lease.state.owner()));
         client
             .backend
-            .store()
+            .store
             .begin_inspect(inspect, budget, pipeline)
     });
     for (lease, reply) in leases.iter().zip(replies) {

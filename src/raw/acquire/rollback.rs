@@ -37,7 +37,7 @@ impl<'a> Rollbacks<'a> {
             .iter()
             .any(|leftover| leftover.hazard != Hazard::None);
         let budget = budget(client, call, is_outage, cutoff);
-        let store = client.backend.store();
+        let store = &client.backend.store;
         let begin = |leftover: Leftover| {
             let reply = store.begin_cleanup(&leftover.rollback, budget, &mut pipeline);
             (reply, leftover)

@@ -67,7 +67,7 @@ fn send_until(
     // These pauses do not grow, so that the outcome arrives before another host's next attempt.
     let mut backoff = Backoff::new(RETRY_DELAY, RETRY_DELAY);
     loop {
-        let failure = match backend.store().clean_up(command, backend.budget()) {
+        let failure = match backend.store.clean_up(command, backend.budget()) {
             Ok(ownership) => return Ok(ownership),
             Err(failure) => failure.after(delivery),
         };

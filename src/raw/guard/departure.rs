@@ -43,8 +43,9 @@ impl<'a> Departure<'a> {
 impl Drop for Departure<'_> {
     fn drop(&mut self) {
         let client = self.client;
+        let has_retries = &client.background.has_retries;
         // The flag is set before the count is read, so a guard that ends later cannot miss it.
-        client.has_retries.fetch_or(self.is_retried, SeqCst);
+        has_retries.fetch_or(self.is_retried, SeqCst);
         drop(self.counted.take());
         // After a fork, the worker belongs to the parent.
         if client.guards.get() > 0 || client.context.is_forked() {
@@ -56,18 +57,15 @@ impl Drop for Departure<'_> {
             let left = self.cutoff.map(|at| at.saturating_duration_since(now));
             let timeout = left.map_or(MAX_VERDICT_WAIT, |left| left.min(MAX_VERDICT_WAIT));
             wait_until(timeout, || client.background.settle(now));
-            client
-                .has_retries
-                .fetch_or(client.background.take_undone(), SeqCst);
         }
         // Two guards that leave together may both get here, and only one of them finds the flag.
-        if !(client.has_retries.swap(false, SeqCst) || self.is_retried) {
+        if !(has_retries.swap(false, SeqCst) || self.is_retried) {
             return;
         }
         let budget = client.backend.budget().capped_at(self.cutoff);
         let is_answered = client.background.await_answers(budget.io_timeout());
         if !is_answered && !budget.began_with_full_io_timeout() {
-            client.has_retries.store(true, SeqCst);
+            has_retries.store(true, SeqCst);
         }
     }
 }

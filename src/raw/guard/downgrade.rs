@@ -75,7 +75,10 @@ impl RawGuard {
             writer: state.owner(),
             reader: reader.clone(),
         };
-        let send = |budget, hold: &dyn Hold| client.backend.execute_with(&command, budget, hold);
+        let send = |budget, hold: &dyn Hold| {
+            let primaries = client.backend.primaries()?;
+            primaries.execute_with(&command, budget, hold)
+        };
         let reply = release.join_watchdog(Duration::ZERO).and_then(|()| {
             HeldLease::new(&client.backend, &state, reader.owner).send(budget, send)
         });

@@ -127,7 +127,7 @@ impl BegunRelease<'_> {
             Script::Sent(reply) => {
                 let reply = reply(self.budget);
                 release.record_timeout(&reply, self.budget);
-                hazard = client.backend.store().release_hazard(&state.request.keys);
+                hazard = client.backend.store.release_hazard(&state.request.keys);
                 reply
             }
             Script::Skipped(result) => result,
@@ -187,7 +187,7 @@ impl<'a> PendingRelease<'a> {
                 if let Cleanup::Release(release) = &mut self.command {
                     release.is_last = guard.client.guards.get() == 0;
                 }
-                let store = guard.client.backend.store();
+                let store = &guard.client.backend.store;
                 return Script::Sent(store.begin_cleanup(&self.command, budget, pipeline));
             }
         };
@@ -218,7 +218,7 @@ impl<'a> PendingRelease<'a> {
     fn budget(&self, cutoff: Option<Instant>) -> Budget {
         let backend = &self.guard.client.backend;
         let now = Instant::now();
-        if self.has_expired() || backend.store().is_unresponsive(self.command.keys(), now) {
+        if self.has_expired() || backend.store.is_unresponsive(self.command.keys(), now) {
             return backend.budget().capped_at(now);
         }
         backend.budget().capped_at(cutoff)
@@ -277,7 +277,7 @@ impl<'a> PendingRelease<'a> {
     }
 
     fn unresponsive(&self) -> Failure {
-        let store = self.guard.client.backend.store();
+        let store = &self.guard.client.backend.store;
         let address = store.node_address(self.command.keys());
         Failure {
             cause: Cause::TimedOut,

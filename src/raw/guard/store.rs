@@ -146,7 +146,7 @@ impl RawGuard {
             if !may_retry || retry_at >= give_up_at || pause(state, retry_at).is_err() {
                 break;
             }
-            failure = match backend.execute(command, backend.budget()) {
+            failure = match backend.primaries()?.execute(command, backend.budget()) {
                 Ok(reply @ StoreReply::Stored { .. }) => return Ok(reply),
                 // This says nothing about the earlier copy, whose receipt may be gone.
                 Ok(_) => break,
@@ -164,7 +164,7 @@ impl RawGuard {
 /// Sends `command`, and again without its release if the slot is migrating.
 fn attempt(backend: &Backend, command: &mut Store, budget: Budget) -> Result<StoreReply, Failure> {
     command.keeps_lock = false;
-    let failure = match backend.execute(command, budget) {
+    let failure = match backend.primaries()?.execute(command, budget) {
         Err(failure) if failure.cause == Cause::Migrating => failure,
         result => return result,
     };
@@ -172,7 +172,7 @@ fn attempt(backend: &Backend, command: &mut Store, budget: Budget) -> Result<Sto
         return Err(failure);
     }
     command.keeps_lock = true;
-    match backend.execute(command, backend.budget()) {
+    match backend.primaries()?.execute(command, backend.budget()) {
         // Only the whole script can look for a receipt, so only its reply proves a loss.
         Ok(StoreReply::NotHeld) => Err(failure),
         result => result,

@@ -35,6 +35,13 @@ fn commit<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T
     });
     let transaction = Transaction::new(fences.collect(), pipeline)?;
     let backend = first.backend()?;
+    let primaries = backend.primaries().map_err(|_| {
+        Error::new(
+            ErrorKind::Unsupported,
+            "Redlock does not support transactions",
+        )
+        .with_hint("use fencing tokens")
+    })?;
     let max_outage = first.policy().max_outage();
     let give_up_at = Instant::now() + max_outage;
     let mut backoff = Backoff::new(RETRY_DELAY, POLL_INTERVAL);
@@ -61,7 +68,7 @@ fn commit<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T
         } else {
             RoundTrips::Two(&timeout)
         };
-        let failure = match backend.transact(&transaction, round_trips) {
+        let failure = match primaries.transact(&transaction, round_trips, backend.budget()) {
             Ok(Commit::Committed(results)) => return transaction.decode(results),
             Ok(Commit::NotHeld(index)) => {
                 return Err(leases[index].state.lose(LossReason::Revoked));

@@ -83,7 +83,7 @@ impl Hold for HeldLease<'_> {
             ..Renew::new(renewal.keys, self.owner, renewal.ttl)
         };
         let budget = self.backend.config.timeouts.budget_within(left);
-        let reply = self.backend.store().renew(&renew, budget, &budget);
+        let reply = self.backend.store.renew(&renew, budget, &budget);
         if matches!(reply, Ok(Ownership::Held)) && !self.lease.remaining().is_zero() {
             self.lease.apply(extension);
             self.was_renewed.set(true);

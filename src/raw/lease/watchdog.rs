@@ -197,7 +197,7 @@ pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>, report_loss: Report)
         ..renew
     };
     let ownership = backend
-        .store()
+        .store
         .renew(&renew, budget, &budget)
         .inspect_err(|failure| {
             // A renewal that was withdrawn has not failed.
