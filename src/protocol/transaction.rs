@@ -83,9 +83,8 @@ impl<'a> Transaction<'a> {
         })
     }
 
-    /// Returns the first round trip.
-    pub(crate) fn prepare(&self) -> Pipeline {
-        let mut requests = redis::pipe();
+    /// Appends the first round trip to `requests`.
+    pub(crate) fn prepare(&self, requests: &mut Pipeline) {
         requests.cmd("WATCH").arg(self.lock_keys()).cmd("TIME");
         for Fence { keys, owner } in &self.fences {
             if keys.kind.is_exclusive() {
@@ -95,7 +94,6 @@ impl<'a> Transaction<'a> {
             }
         }
         requests.cmd("MULTI");
-        requests
     }
 
     /// Returns the index of a fence that the replies to [`prepare`](Self::prepare) do not confirm.
@@ -121,15 +119,13 @@ impl<'a> Transaction<'a> {
             .position(|(fence, reply)| !is_held(fence, reply))
     }
 
-    /// Returns the second round trip.
-    pub(crate) fn commit(&self) -> Pipeline {
-        let mut requests = redis::pipe();
+    /// Appends the second round trip to `requests`.
+    pub(crate) fn commit(&self, requests: &mut Pipeline) {
         for command in self.pipeline.cmd_iter() {
             requests.add_command(Cmd::clone(command));
         }
         // Makes a cluster verify that the data and the locks are in one slot and on one node.
         requests.cmd("EXISTS").arg(self.lock_keys()).cmd("EXEC");
-        requests
     }
 
     /// Converts the results of a successful `EXEC` as `Pipeline::query` would.

@@ -40,6 +40,11 @@ impl Routing {
         }
     }
 
+    /// Asks the sentinels for the primary, unless their last answer is recent enough.
+    fn consult(&self, sentinel: &Sentinel, budget: Budget) -> Result<(), Failure> {
+        sentinel.check_unless_withdrawn(self.check, self.age, budget, self.withdrawn.as_deref())
+    }
+
     /// Whether the request may go to a new primary after `failure`.
     fn may_resend(&self, failure: &Failure) -> bool {
         let is_safe = self.is_retry_safe || failure.delivery == Delivery::NotApplied;
@@ -70,8 +75,7 @@ impl Primaries {
         let target = match self {
             Self::Standalone(node) => Target::Standalone(node),
             Self::Sentinel(sentinel) => {
-                let withdrawn = routing.withdrawn.as_deref();
-                sentinel.check_unless_withdrawn(routing.check, routing.age, budget, withdrawn)?;
+                routing.consult(sentinel, budget)?;
                 Target::Sentinel(sentinel)
             }
             Self::Cluster(cluster) => {
@@ -129,17 +133,7 @@ impl Route<'_> {
             };
             match &mut self.target {
                 Target::Standalone(_) => {}
-                Target::Sentinel(sentinel) => {
-                    let Routing {
-                        check, withdrawn, ..
-                    } = &self.routing;
-                    sentinel.check_unless_withdrawn(
-                        *check,
-                        Duration::ZERO,
-                        budget,
-                        withdrawn.as_deref(),
-                    )?;
-                }
+                Target::Sentinel(sentinel) => self.routing.consult(sentinel, budget)?,
                 Target::Cluster(cluster, destination) => {
                     cluster.reroute(destination, failure, budget)?
                 }

@@ -15,9 +15,7 @@ use crate::backend::connection::{Capability, Connection, Term};
 use crate::backend::failure::Failure;
 use crate::backend::node::optional::query_if_allowed;
 use crate::backend::node::pool::{Pool, Pooled};
-use crate::backend::node::request::Resend;
-use crate::backend::node::settings;
-use crate::error::Delivery;
+use crate::backend::node::{direct, settings};
 
 /// How long the primary's list of replicas is good for.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,15 +82,8 @@ impl Replicas {
             return Ok(());
         }
         let (pool, mut pooled) = checkout()?;
-        let mut resend = Resend::default();
-        loop {
-            // Whatever becomes of the questions, the write has not been sent.
-            let result = self.ask_primary(pool, &mut pooled, budget);
-            match result.map_err(|failure| failure.with_delivery(Delivery::NotApplied)) {
-                Err(failure) if resend.try_use(endpoint, &failure, budget) => {}
-                result => return result,
-            }
-        }
+        let ask = || self.ask_primary(pool, &mut pooled, budget);
+        direct::run_idempotent(endpoint, budget, ask)
     }
 
     /// Whether the primary of `term` has yet to list its replicas, or to say that it does not.

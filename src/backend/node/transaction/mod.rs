@@ -90,12 +90,14 @@ impl Node {
         }
         let mut pooled = overflow::checkout(&self.pool, self.overflow.as_ref(), budget)?;
         let RoundTrips::Two(timeout) = round_trips else {
-            return direct::run_idempotent(&self.pool, &mut pooled, budget, |connection| {
+            return direct::run_idempotent(&self.endpoint, budget, || {
+                let connection = self.pool.connect(&mut pooled, budget)?;
                 let result = read(connection, transaction, budget);
                 finish(connection, result, budget)
             });
         };
-        let prepared = direct::run_idempotent(&self.pool, &mut pooled, budget, |connection| {
+        let prepared = direct::run_idempotent(&self.endpoint, budget, || {
+            let connection = self.pool.connect(&mut pooled, budget)?;
             prepare(connection, transaction, &self.replicas, budget)
         });
         let connection = match pooled.managed.connection() {
@@ -142,13 +144,10 @@ impl Node {
         } else {
             Scope::All
         };
-        let mut request = Request::new(transaction.commit(), budget);
-        direct::send_with(
-            connection,
-            &mut request,
-            self.replicas.wait(scope, term, io),
-            read,
-        );
+        let mut request = Request::new(redis::pipe(), budget);
+        transaction.commit(&mut request.commands);
+        let wait = self.replicas.wait(scope, term, io);
+        direct::send_with(connection, &mut request, wait, read);
         let commit = interpret_commit(connection, transaction, request.take_replies()?)?;
         if !matches!(commit, Commit::Committed(_)) {
             return Ok((commit, None));
@@ -181,11 +180,12 @@ fn prepare(
     if !transaction.is_read() && !honors_watch(connection, transaction.keys(), budget)? {
         return Err(ignored_watch(&connection.address()).into());
     }
-    let mut commands = transaction.prepare();
+    let mut commands = redis::pipe();
     let has_survey = replicas.take_survey();
     if has_survey {
-        commands = concat(redis::pipe().add_command(question()).clone(), &commands);
+        commands.add_command(question());
     }
+    transaction.prepare(&mut commands);
     let mut replies = connection.send_pipeline(&commands, budget)?;
     if has_survey {
         replicas.record_answer(connection.term(), Some(&replies.remove(0)));
@@ -200,22 +200,16 @@ fn read(
     budget: Budget,
 ) -> Result<Outcome, Failure> {
     assert!(transaction.is_read(), "a write must wait for its fences");
-    let commands = transaction.prepare();
+    let mut commands = redis::pipe();
+    transaction.prepare(&mut commands);
     let first_half = commands.len();
-    let commands = concat(commands, &transaction.commit());
+    transaction.commit(&mut commands);
     let mut replies = connection.send_pipeline(&commands, budget)?;
     let second_half = replies.split_off(first_half);
     let broken_fence = check_fences(connection, transaction, &replies)?;
     // This comes first, because a proxy that drops commands may misreport the fences too.
     let commit = interpret_commit(connection, transaction, second_half)?;
     Ok((broken_fence.map_or(commit, Commit::NotHeld), None))
-}
-
-fn concat(mut first: redis::Pipeline, second: &redis::Pipeline) -> redis::Pipeline {
-    for command in second.cmd_iter() {
-        first.add_command(command.clone());
-    }
-    first
 }
 
 /// Leaves `connection` fit for the next request or closes it, and seals the `result`.
