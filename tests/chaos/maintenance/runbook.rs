@@ -38,6 +38,30 @@ pub(super) fn upgrade(servers: &Servers) {
     }
 }
 
+/// Returns a command that runs `script`, which may call the guide's `wait_for_sync`.
+fn shell(primary: &Server, script: &str) -> Command {
+    // `redis-cli` is installed with the server.
+    let info: redis::InfoDict = primary.query("INFO");
+    let program: String = info.get("executable").unwrap();
+    let inherited = env::var_os("PATH").unwrap();
+    let beside_server = Path::new(&program).parent().unwrap().to_owned();
+    let path = iter::once(beside_server).chain(env::split_paths(&inherited));
+    let mut command = Command::new("sh");
+    command
+        .arg("-euc")
+        .arg(
+            [
+                "command -v redis-cli",
+                block_with("wait_for_sync() {"),
+                script,
+            ]
+            .join("\n"),
+        )
+        .env("PATH", env::join_paths(path).unwrap())
+        .env("PRIMARY", primary.url());
+    command
+}
+
 /// Runs `script`, which fails over once.
 fn run(servers: &Servers, script: &str) {
     servers.wait_until_replaceable();
@@ -48,25 +72,18 @@ fn run(servers: &Servers, script: &str) {
     };
     let url = |machine: &Machine| machine.server.url();
     let replicas: Vec<_> = servers.replicas().into_iter().map(url).collect();
-    // `redis-cli` is installed with the server.
-    let program = servers.primary().info("executable").unwrap();
-    let inherited = env::var_os("PATH").unwrap();
-    let beside_server = Path::new(&program).parent().unwrap().to_owned();
-    let path = iter::once(beside_server).chain(env::split_paths(&inherited));
-    let functions = [UPGRADE, block_with("wait_for_sync() {"), fail_over].join("\n");
-    let mut shell = Command::new("sh")
-        .arg("-euc")
-        .arg(["command -v redis-cli", &functions, script].join("\n"))
-        .env("PATH", env::join_paths(path).unwrap())
-        .env("PRIMARY", url(servers.primary()))
-        .env("REPLICAS", replicas.join(" "))
-        .env("SUCCESSOR", &replicas[0])
-        .envs(servers.voters.first().map(|it| ("SENTINEL", url(it))))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .map(Shell)
-        .unwrap();
+    let mut shell = shell(
+        &servers.primary().server,
+        &[UPGRADE, fail_over, script].join("\n"),
+    )
+    .env("REPLICAS", replicas.join(" "))
+    .env("SUCCESSOR", &replicas[0])
+    .envs(servers.voters.first().map(|it| ("SENTINEL", url(it))))
+    .stdin(Stdio::piped())
+    .stdout(Stdio::piped())
+    .spawn()
+    .map(Shell)
+    .unwrap();
 
     let (sender, lines) = unbounded();
     let output = BufReader::new(shell.0.stdout.take().unwrap()).lines();
@@ -103,4 +120,22 @@ impl Drop for Shell {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// A replica that has just loaded a snapshot is in the same state, for up to a second.
+#[test]
+#[ignore = "long tier"]
+fn replica_with_a_link_is_not_in_sync_until_it_has_the_latest_write() {
+    let primary = Server::start_with(["--repl-diskless-sync-delay", "0"]).unwrap();
+    let link = Forwarder::with_lag(&primary, Duration::ZERO);
+    let replica = Server::start().unwrap();
+    replica.query::<()>(&format!("REPLICAOF 127.0.0.1 {}", link.port()));
+    let script = format!("wait_for_sync {}", replica.url());
+    let wait_for_sync = || assert!(shell(&primary, &script).status().unwrap().success());
+    wait_for_sync();
+
+    link.set_lag(secs(2));
+    primary.query::<()>("SET latest 1");
+    wait_for_sync();
+    assert!(exists(&mut replica.connection(), "latest"));
 }

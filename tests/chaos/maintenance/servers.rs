@@ -209,12 +209,9 @@ impl Servers {
                 let shards: Vec<Vec<redis::Value>> = server.query("CLUSTER SLOTS");
                 return shards.iter().any(|shard| shard.len() == 3 + count);
             }
-            let list = |what| -> Vec<HashMap<String, String>> {
-                server.query(&format!("SENTINEL {what} {SERVICE_NAME}"))
-            };
-            let replicas = list("REPLICAS");
+            let replicas = listed_by(server, "REPLICAS");
             let reached = replicas.iter().filter(|it| !it["runid"].is_empty());
-            reached.count() == count && list("SENTINELS").len() == 2
+            reached.count() == count && listed_by(server, "SENTINELS").len() == 2
         };
         eventually_within(STOCK_TIMEOUT, "the replicas are announced", || {
             self.voters.iter().all(announces_them)
@@ -248,6 +245,17 @@ impl Servers {
         if let (Topology::Cluster, Some(at)) = (self.topology, replaced_at) {
             thread::sleep(VOTE_INTERVAL.saturating_sub(at.elapsed()));
         }
+        if self.topology != Topology::Sentinel {
+            return;
+        }
+        // A sentinel that has never seen the former primary as a replica would undo its promotion.
+        let is_up_to_date = |Machine { server, .. }: &Machine| {
+            let replicas = listed_by(server, "REPLICAS");
+            replicas.iter().all(|it| it["role-reported"] == "slave")
+        };
+        eventually_within(STOCK_TIMEOUT, "the sentinels know each role", || {
+            self.voters.iter().all(is_up_to_date)
+        });
     }
 
     /// Waits until a failover has left one primary, and records which.
@@ -261,6 +269,10 @@ impl Servers {
         let index = self.shard.iter().position(is_primary).unwrap();
         self.primary.store(index, Ordering::SeqCst);
     }
+}
+
+fn listed_by(sentinel: &Server, what: &str) -> Vec<HashMap<String, String>> {
+    sentinel.query(&format!("SENTINEL {what} {SERVICE_NAME}"))
 }
 
 fn form_cluster(primaries: [&Machine; 3]) {
