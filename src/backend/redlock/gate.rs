@@ -51,25 +51,20 @@ impl Redlock {
     /// Returns the last round trip of the fastest quorum. Unlike the time of a whole request, it
     /// does not include connecting, which passing the gate does not repeat.
     fn quorum_round_trip(&self) -> Duration {
-        let mut times: Vec<_> = self
+        let times = self
             .voters
             .iter()
             .filter(|voter| voter.latency().is_some_and(|latency| !latency.is_zero()))
             .map(|voter| voter.node.endpoint.health.last_round_trip())
             .collect();
-        times.sort_unstable();
-        times
-            .get(self.quorum() - 1)
-            .copied()
-            .unwrap_or(Duration::MAX)
+        self.lowest_of_quorum(times).unwrap_or(Duration::MAX)
     }
 
     /// Returns the best state that a quorum has seen or bettered. At least a quorum of the nodes
     /// must be in `states`.
     fn best_of_quorum(&self, states: &[GateState]) -> GateState {
-        let mut best_first = states.to_vec();
-        best_first.sort_unstable();
-        best_first[self.quorum() - 1]
+        self.lowest_of_quorum(states.to_vec())
+            .expect("a quorum has replied")
     }
 
     /// Whether the nodes that are missing from `states` could change the best state of a quorum.
