@@ -15,14 +15,13 @@ pub(super) struct Undecided {
 }
 
 impl Redlock {
-    /// Returns what a quorum says about a lock, given `held` nodes that are known to hold it.
+    /// Returns what a quorum says about a lock.
     pub(super) fn tally(
         &self,
-        held: usize,
         votes: &Votes<Ownership>,
         budget: Budget,
     ) -> Result<Ownership, Failure> {
-        self.count(held, votes, budget)
+        self.count(votes, budget)
             .map_err(|undecided| self.no_quorum(undecided.failures))
     }
 
@@ -32,10 +31,10 @@ impl Redlock {
     /// `NotHeld` only if so many nodes say so that the others cannot form a quorum.
     pub(super) fn count(
         &self,
-        mut held: usize,
         votes: &Votes<Ownership>,
         budget: Budget,
     ) -> Result<Ownership, Undecided> {
+        let mut held = 0;
         let mut not_held = 0;
         let mut failures = Vec::new();
         while held < self.quorum()
