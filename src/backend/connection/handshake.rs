@@ -69,8 +69,7 @@ impl Endpoint {
             let session = tls
                 .session(&peer.resolver.host)
                 .map_err(|e| self.not_connected(e))?;
-            let stream = session
-                .handshake(stream, deadline)
+            let stream = super::tls::handshake(session, stream, deadline)
                 .map_err(|error| self.explain(self.classify(error.into()), limit))?;
             self.is_tls_confirmed.store(true, Ordering::Relaxed);
             return Ok(Socket::new(stream, Some(peer)));

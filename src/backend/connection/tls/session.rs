@@ -28,9 +28,6 @@ struct ClientCertificate {
     key: PrivateKeyDer<'static>,
 }
 
-/// A session whose handshake has not begun.
-pub(crate) struct Session(ClientConnection);
-
 impl Connector {
     /// Fails if a certificate or key is invalid. The error never quotes it.
     pub(crate) fn new(tls: &Tls) -> Result<Self> {
@@ -58,11 +55,10 @@ impl Connector {
     }
 
     /// Prepares a session with a server whose certificate must be valid for `host`.
-    pub(crate) fn session(&self, host: &str) -> Result<Session> {
+    pub(crate) fn session(&self, host: &str) -> Result<ClientConnection> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| Error::invalid(format!("{host:?} is not a valid host name for TLS")))?;
-        let connection = ClientConnection::new(Arc::new(self.config()?), name);
-        connection.map(Session).map_err(unusable_provider)
+        ClientConnection::new(Arc::new(self.config()?), name).map_err(unusable_provider)
     }
 
     /// Each connection gets its own configuration, because the application may install its crypto
@@ -96,33 +92,30 @@ impl Connector {
     }
 }
 
-impl Session {
-    /// Verifies the server, and returns the encrypted stream.
-    ///
-    /// rustls would do this on the first write, but it has no deadline for the whole exchange, and
-    /// a failure would then leave the outcome of that request indeterminate.
-    pub(crate) fn handshake(
-        self,
-        mut stream: Stream,
-        deadline: Instant,
-    ) -> io::Result<StreamOwned<ClientConnection, Stream>> {
-        let Self(mut connection) = self;
-        while connection.is_handshaking() || connection.wants_write() {
-            stream.timeout = deadline.saturating_duration_since(Instant::now());
-            if connection.wants_write() {
-                connection.write_tls(&mut stream)?;
-            } else if connection.read_tls(&mut stream)? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            } else if let Err(error) = connection.process_new_packets() {
-                // Send the alert, so that the server's log names the problem.
-                connection.write_tls(&mut stream)?;
-                stream.flush()?;
-                return Err(io::Error::new(io::ErrorKind::InvalidData, error));
-            }
+/// Verifies the server, and returns the encrypted stream.
+///
+/// rustls would do this on the first write, but it has no deadline for the whole exchange, and
+/// a failure would then leave the outcome of that request indeterminate.
+pub(crate) fn handshake(
+    mut connection: ClientConnection,
+    mut stream: Stream,
+    deadline: Instant,
+) -> io::Result<StreamOwned<ClientConnection, Stream>> {
+    while connection.is_handshaking() || connection.wants_write() {
+        stream.timeout = deadline.saturating_duration_since(Instant::now());
+        if connection.wants_write() {
+            connection.write_tls(&mut stream)?;
+        } else if connection.read_tls(&mut stream)? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        } else if let Err(error) = connection.process_new_packets() {
+            // Send the alert, so that the server's log names the problem.
+            connection.write_tls(&mut stream)?;
+            stream.flush()?;
+            return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
-        stream.flush()?;
-        Ok(StreamOwned::new(connection, stream))
     }
+    stream.flush()?;
+    Ok(StreamOwned::new(connection, stream))
 }
 
 impl Transport for StreamOwned<ClientConnection, Stream> {
