@@ -137,7 +137,9 @@ impl Request {
         self.term = term;
         self.replies.clear();
         self.acks = None;
-        bytes.extend(self.commands.get_packed_pipeline());
+        for command in self.commands.cmd_iter() {
+            command.write_packed_command(bytes);
+        }
         match &self.script {
             Some(call) if call.includes_source => bytes.extend(call.invocation.eval()),
             Some(call) => bytes.extend(call.invocation.evalsha()),
