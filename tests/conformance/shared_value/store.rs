@@ -209,6 +209,26 @@ fn next_thread_does_not_share_the_owner_id_of_a_script() -> TestResult {
     Ok(())
 }
 
+#[rstest]
+fn long_value_delays_no_other_lock(#[values("GET", "SET")] command: &'static str) -> TestResult {
+    let servers = Standalone::start();
+    let client = client_with_long_timeouts(servers.builder());
+    let value = client.shared_value::<String>(NAME);
+    value.set(&long_text())?;
+    let carries_value = move |it: &Request| it.name() == command && it.args[1] == NAME.as_bytes();
+    let transfer = servers.proxy.always(carries_value, Action::WithholdReply);
+    let update = thread::spawn(move || value.update(|text| text.push('x')));
+    assert!(transfer.wait_hit(TIMEOUT));
+
+    // These take a pooled connection, and those of the multiplexers.
+    let other = client.mutex("other").with_options(fixed_lease(HOUR));
+    other.try_lock()?.lease().extend(HOUR)?;
+    client.multi_mutex(["a", "b"]).try_lock()?.unlock()?;
+    assert!(!update.is_finished());
+    transfer.remove();
+    Ok(join_thread(update)?)
+}
+
 #[test]
 fn long_write_spares_a_mutex_of_the_same_name() -> TestResult {
     let servers = Standalone::start();
