@@ -3,6 +3,7 @@
 mod bad_replicas;
 mod counting;
 mod failovers;
+mod one_address;
 mod recovery;
 mod releases;
 mod rules;
