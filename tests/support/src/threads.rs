@@ -1,11 +1,10 @@
 //! Helpers for running and counting threads.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
 use std::panic::resume_unwind;
 use std::thread::JoinHandle;
 
-use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
 
 use crate::prelude::*;
@@ -55,9 +54,17 @@ pub fn without_new_threads<T>(f: impl FnOnce() -> T) -> T {
 }
 
 /// Runs CPU-heavy tests one at a time, so that they do not starve timing-sensitive ones.
-pub fn serialize_cpu_heavy() -> MutexGuard<'static, ()> {
-    static LOCK: Mutex<()> = Mutex::new(());
-    LOCK.lock()
+///
+/// This locks a directory, because nextest runs each test in its own process.
+#[must_use]
+pub fn serialize_cpu_heavy() -> Option<File> {
+    // The parent of an `isolated` test already holds the lock.
+    if is_child() {
+        return None;
+    }
+    let directory = File::open(env!("CARGO_MANIFEST_DIR")).unwrap();
+    directory.lock().unwrap();
+    Some(directory)
 }
 
 /// Runs `f` on another thread, so that deadlock detection treats it as a separate holder.

@@ -198,6 +198,9 @@ impl Topology for Cluster {
     const DEFAULT_TTL: Duration = secs(60);
 
     fn start() -> Cluster {
+        if crate::is_process_per_test() {
+            return Cluster::with_args([]);
+        }
         let node = {
             let mut nodes = WARM_NODES.lock();
             while nodes.len() <= MAX_WARM_NODES {
