@@ -18,6 +18,7 @@ use crate::prelude::*;
 /// A session leader, whose process group is killed on drop.
 pub(crate) struct Process {
     child: Child,
+    killer: GroupKiller,
     description: String,
     stdin: Box<dyn Write>,
     pub(crate) stdout: Stream,
@@ -33,6 +34,7 @@ impl Process {
             stdin: Box::new(child.stdin.take().unwrap()),
             stdout: Stream::new(child.stdout.take().unwrap()),
             stderr: Stream::new(child.stderr.take().unwrap()),
+            killer: GroupKiller::spawn(&child),
             child,
         }
     }
@@ -42,8 +44,10 @@ impl Process {
         let (controller, terminal) = open_pty().unwrap();
         let stdio = || terminal.try_clone().unwrap();
         command.stdin(stdio()).stdout(stdio()).stderr(stdio());
+        let child = spawn_session(&mut command, Some(terminal));
         Self {
-            child: spawn_session(&mut command, Some(terminal)),
+            killer: GroupKiller::spawn(&child),
+            child,
             description: format!("{:?}", command.get_args()),
             stdin: Box::new(controller.try_clone().unwrap()),
             stdout: Stream::new(controller),
@@ -80,7 +84,12 @@ impl Process {
     }
 
     pub(crate) fn has_exited(&mut self) -> bool {
-        self.child.try_wait().unwrap().is_some()
+        let has_exited = self.child.try_wait().unwrap().is_some();
+        if has_exited {
+            // The PID can now be reused.
+            self.killer.cancel();
+        }
+        has_exited
     }
 
     #[track_caller]
@@ -106,8 +115,34 @@ impl Drop for Process {
     fn drop(&mut self) {
         if !self.has_exited() {
             let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
+            self.killer.cancel();
             let _ = self.child.wait();
         }
+    }
+}
+
+/// A shell that kills a process group when our exit closes its standard input.
+///
+/// A test that exceeds its time limit is killed with its own process group. That runs no
+/// destructors, and does not reach the sessions that the test has started.
+struct GroupKiller(Child);
+
+impl GroupKiller {
+    fn spawn(leader: &Child) -> Self {
+        let shell = Command::new("sh")
+            .args(["-c", r#"read -r _; kill -s KILL -- "-$0""#])
+            .arg(leader.id().to_string())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn();
+        Self(shell.unwrap())
+    }
+
+    fn cancel(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
