@@ -1,5 +1,8 @@
 //! Polling and timing assertions.
 
+use std::env;
+use std::fs::File;
+use std::io::Write;
 use std::sync::Once;
 
 use parking_lot::Mutex;
@@ -102,15 +105,27 @@ pub fn assert_in_time(elapsed: Duration, limit: Duration, description: &str) {
 /// Whether the allowance for a busy machine is turned off, as `.ci/run idle` does. Many small
 /// stalls can add up to enough time to hide a real overrun.
 fn is_idle() -> bool {
-    std::env::var_os("LEASEHOLD_IDLE").is_some()
+    env::var_os("LEASEHOLD_IDLE").is_some()
+}
+
+/// Appends this test's name to the file `LEASEHOLD_TIMED_TESTS`, so that `.ci/run idle` repeats it.
+fn record_timed_test() {
+    let Some(path) = env::var_os("LEASEHOLD_TIMED_TESTS") else {
+        return;
+    };
+    let name = env::var("NEXTEST_TEST_NAME").expect("not running under nextest");
+    let mut file = File::options().append(true).open(path).unwrap();
+    // A single write keeps the lines of concurrent tests apart.
+    file.write_all(format!("{name}\n").as_bytes()).unwrap();
 }
 
 #[track_caller]
 fn assert_below(elapsed: Duration, limit: Duration, description: &str) {
+    let start = Instant::now() - elapsed;
+    record_timed_test();
     if elapsed < limit {
         return;
     }
-    let start = Instant::now() - elapsed;
     // Lets the monitor record a stall that has only just ended.
     thread::sleep(5 * STALL_PROBE_INTERVAL);
     let stalled: Duration = STALLS
