@@ -16,7 +16,7 @@ fn assert_late_commit_is_not_lost(shard: &Shard, guard: &MutexGuard) {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn new_replica_does_not_answer_for_the_promoted_one() -> TestResult {
     let shard = Shard::start(OneAddress);
     let guard = shard.client().mutex("job").lock()?;
@@ -30,7 +30,7 @@ fn new_replica_does_not_answer_for_the_promoted_one() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn returning_replica_does_not_answer_for_the_promoted_one() -> TestResult {
     let shard = Shard::with_replicas(OneAddress, 2);
     let guard = shard.client().mutex("job").lock()?;
@@ -48,9 +48,28 @@ fn returning_replica_does_not_answer_for_the_promoted_one() -> TestResult {
     Ok(())
 }
 
+#[test]
+#[ignore = "long level"]
+fn thawed_replica_does_not_answer_for_the_promoted_one() -> TestResult {
+    let shard = Shard::with_replicas(OneAddress, 2);
+    let guard = shard.client().mutex("job").lock()?;
+    let frozen = &shard.replicas[1].server;
+    frozen.pause()?;
+    guard.transaction::<()>(pipe().set("early", 1))?;
+
+    shard.promote();
+    eventually("only the frozen replica is listed", || {
+        let info: String = shard.primary.query("INFO replication");
+        info.contains("connected_slaves:1")
+    });
+    frozen.resume()?;
+    assert_late_commit_is_not_lost(&shard, &guard);
+    Ok(())
+}
+
 /// It may be promoted again as soon as it has caught up, before any write has found it listed.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn idle_client_probes_for_the_former_primary() -> TestResult {
     let shard = Shard::start(OneAddress);
     let client = shard.client();

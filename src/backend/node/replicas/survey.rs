@@ -4,7 +4,7 @@
 //! of a write would lose that write's reply. It also answers the check for eviction, which has to
 //! ask anyway. Later questions go along with a write, so they cost no round trip.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use redis::{InfoDict, Value};
@@ -30,8 +30,8 @@ pub(super) struct Listing {
     connected: u32,
     /// The number of those that also keep reporting.
     pub(super) online: u32,
-    /// Their addresses.
-    addresses: BTreeSet<String>,
+    /// How much of the history each has acknowledged, by its address.
+    offsets: BTreeMap<String, u64>,
     /// The ID of the server's history, which a promotion or a restart changes. A replica has none.
     history: Option<String>,
 }
@@ -45,21 +45,37 @@ impl Listing {
         listing.history = info.get("master_replid");
         let replicas = (0..).map_while(|index: u32| info.get::<String>(&format!("slave{index}")));
         for replica in replicas.filter(|replica| replica.contains("state=online")) {
-            let lag = replica
-                .split(',')
-                .find_map(|field| field.strip_prefix("lag="));
-            let lag = lag.and_then(|lag| lag.parse().ok()).unwrap_or(0);
+            let number = |name: &str| {
+                let value = replica.split(',').find_map(|it| it.strip_prefix(name));
+                value.and_then(|value| value.parse().ok()).unwrap_or(0)
+            };
             let address = replica.split(",state=").next().unwrap_or_default();
-            listing.addresses.insert(address.to_owned());
+            listing.offsets.insert(address.into(), number("offset="));
             listing.connected += 1;
-            listing.online += u32::from(lag <= MAX_SILENT_SECONDS);
+            listing.online += u32::from(number("lag=") <= MAX_SILENT_SECONDS);
         }
         listing
     }
 
     /// Whether one replica has gone since `old`, and another has come that could answer for it.
     pub(super) fn has_swapped_since(&self, old: &Self) -> bool {
-        !self.addresses.is_superset(&old.addresses) && !self.addresses.is_subset(&old.addresses)
+        self.offsets_not_in(old).next().is_some() && old.offsets_not_in(self).next().is_some()
+    }
+
+    /// Whether one of the `count` replicas that were furthest ahead in `old` has gone. Those are the
+    /// ones that writes have waited for.
+    fn has_lost_any_of(&self, count: u32, old: &Self) -> bool {
+        old.offsets_not_in(self).any(|gone| {
+            let ahead = old.offsets.values().filter(|&&offset| offset > gone);
+            ahead.count() < count as usize
+        })
+    }
+
+    fn offsets_not_in(&self, other: &Self) -> impl Iterator<Item = u64> {
+        let replicas = self.offsets.iter();
+        replicas.filter_map(|(address, &offset)| {
+            (!other.offsets.contains_key(address)).then_some(offset)
+        })
     }
 }
 
@@ -160,25 +176,52 @@ impl Replicas {
         };
         let listing = Listing::parse(info);
         if !info.is_empty() {
+            let old = state.listing.clone().unwrap_or_default();
+            let expected = state.tally.expected();
             state.tally.on_connected(listing.connected);
+            if listing.connected < expected || listing.has_lost_any_of(expected, &old) {
+                state.tally.on_departure();
+            }
             // This is another server, or the same one in another role, so the replicas that we expect
             // are not its own. Behind one address, nothing else reveals a failover.
-            let history = state.listing.as_ref().and_then(|old| old.history.as_ref());
-            if history.is_some_and(|old| Some(old) != listing.history.as_ref())
-                && state.tally.expected() > 0
-            {
+            if old.history.is_some() && old.history != listing.history && expected > 0 {
                 self.pool.endpoint().begin_term();
                 return;
             }
-            if state
-                .listing
-                .as_ref()
-                .is_some_and(|old| listing.has_swapped_since(old))
-            {
+            if listing.has_swapped_since(&old) {
                 state.tally.raise(listing.online + 1, Instant::now());
             }
         }
         state.listing = Some(listing);
         state.surveyed_at = Some(Instant::now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lists a replica for each port and offset.
+    fn listing(replicas: &[(u16, u64)]) -> Listing {
+        let lines = replicas.iter().enumerate().map(|(index, (port, offset))| {
+            format!("slave{index}:ip=::1,port={port},state=online,offset={offset},lag=0\r\n")
+        });
+        Listing::parse(&InfoDict::new(&lines.collect::<String>()))
+    }
+
+    #[test]
+    fn replica_that_was_left_behind_goes_without_a_second_pause() {
+        let old = listing(&[(1, 200), (2, 100)]);
+        assert!(!listing(&[(1, 200)]).has_lost_any_of(1, &old));
+        assert!(listing(&[(1, 200)]).has_lost_any_of(2, &old));
+        assert!(listing(&[(2, 100)]).has_lost_any_of(1, &old));
+    }
+
+    #[test]
+    fn either_of_two_equal_replicas_may_be_the_expected_one() {
+        let old = listing(&[(1, 200), (2, 200)]);
+        assert!(!old.has_lost_any_of(1, &old));
+        assert!(listing(&[(1, 200)]).has_lost_any_of(1, &old));
+        assert!(listing(&[(2, 200)]).has_lost_any_of(1, &old));
     }
 }

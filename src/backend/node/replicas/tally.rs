@@ -74,17 +74,17 @@ impl Tally {
     /// Notes how many replicas are `connected`. One that has gone is not one that keeps falling
     /// behind, so it ends a backoff. Otherwise, the last replica of a rolling restart would still be
     /// left behind when it is promoted.
-    ///
-    /// If one that is expected has gone, it may have been promoted. Those that were left behind could
-    /// return before the next write and answer for it, so they are expected again. That costs
-    /// nothing, because a shortfall is due anyway.
     pub(super) fn on_connected(&mut self, connected: u32) {
         if connected < self.lowered_from {
             self.fell_behind_at = [None; 2];
         }
-        if connected < self.expected {
-            self.expected = self.known();
-        }
+    }
+
+    /// Notes that an expected replica has gone, which may have been promoted. Those that were left
+    /// behind could catch up and answer for it, so they are expected again. If it returns before the
+    /// next write, that costs a needless shortfall.
+    pub(super) fn on_departure(&mut self) {
+        self.expected = self.known();
     }
 
     /// Goes back to the lists, because a probe has failed and could not notice a replica's return.
@@ -147,9 +147,7 @@ mod tests {
     fn replica_that_was_left_behind_cannot_stand_in_for_one_that_goes() {
         let (mut tally, at) = two_replicas();
         tally.lower(1, at(0));
-        tally.on_connected(1);
-        assert_eq!(tally.expected(), 1);
-        tally.on_connected(0);
+        tally.on_departure();
         assert_eq!(tally.expected(), 2);
     }
 
