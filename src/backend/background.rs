@@ -132,6 +132,13 @@ impl BackgroundWorker {
     /// Finds out about the unsettled cleanups up to `until`, and returns whether none of them is left.
     /// Later ones do not count, because a busy client always has some.
     pub(crate) fn settle(self: &Arc<Self>, until: Instant) -> bool {
+        if self.unsettled.is_empty() {
+            return true;
+        }
+        // An earlier spawn may have failed.
+        if self.has_pending() {
+            self.start();
+        }
         self.unsettled.review(until, |cleanup| {
             self.submit(cleanup, None);
             self.has_retries.store(true, SeqCst);
