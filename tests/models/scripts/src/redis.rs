@@ -113,10 +113,11 @@ impl Redis {
                 self.keys.insert(key.into(), entry);
                 text("OK")
             }
-            ("GETRANGE", &[key, "0", last]) => match self.get(key) {
+            ("GETRANGE", &[key, first, last]) => match self.get(key) {
                 None => text(""),
                 Some(Value::Text(value)) => {
-                    text(&value[..value.len().min(parse::<usize>(last)? + 1)])
+                    let end = value.len().min(parse::<usize>(last)? + 1);
+                    text(value.get(parse(first)?..end).unwrap_or_default())
                 }
                 Some(_) => return Err(WRONG_TYPE.into()),
             },

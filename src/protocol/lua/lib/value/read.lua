@@ -5,11 +5,11 @@ local function with_value(reply, key, max_length)
     return reply
   end
   -- An error must not hide the grant. The client then reads the value again, and reports it.
-  local data = redis.pcall('GETRANGE', key, '0', max_length)
+  local excess = redis.pcall('GETRANGE', key, max_length, max_length)
   local left_ms = redis.pcall('PTTL', key)
-  if type(data) ~= 'string' or type(left_ms) ~= 'number' then
+  if type(excess) ~= 'string' or type(left_ms) ~= 'number' then
     return reply
   end
-  local is_complete = #data <= tonumber(max_length)
-  return {'granted', reply[2], reply[3] or false, false, left_ms, is_complete and data}
+  local data = excess == '' and redis.call('GETRANGE', key, '0', max_length)
+  return {'granted', reply[2], reply[3] or false, false, left_ms, data}
 end
