@@ -124,14 +124,15 @@ impl Drop for Shell {
 
 /// A replica that has just loaded a snapshot is in the same state, for up to a second.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn replica_with_a_link_is_not_in_sync_until_it_has_the_latest_write() {
     let primary = Server::start_with(["--repl-diskless-sync-delay", "0"]).unwrap();
     let link = Forwarder::with_lag(&primary, Duration::ZERO);
     let replica = Server::start().unwrap();
     replica.query::<()>(&format!("REPLICAOF 127.0.0.1 {}", link.port()));
-    let script = format!("wait_for_sync {}", replica.url());
-    let wait_for_sync = || assert!(shell(&primary, &script).status().unwrap().success());
+    // The two have changed roles since the variables were set.
+    let script = format!("REPLICAS={}; wait_for_sync $PRIMARY", primary.url());
+    let wait_for_sync = || assert!(shell(&replica, &script).status().unwrap().success());
     wait_for_sync();
 
     link.set_lag(secs(2));
