@@ -11,16 +11,16 @@ use crate::chaos::worker::Workload;
 #[rstest]
 #[case::mutex(Workload::Mutex)]
 // See <https://github.com/redisson/redisson/issues/3712>.
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::reentrant_mutex(Workload::Reentrant)]
 // See <https://github.com/redisson/redisson/issues/1104>.
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::fair_mutex(Workload::Fair)]
 // See <https://github.com/redisson/redisson/issues/891>.
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::rwlock(Workload::RwLock)]
 // See <https://github.com/redisson/redisson/issues/2045>.
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::semaphore(Workload::Semaphore)]
 fn history_is_linearizable(#[case] workload: Workload) {
     use Fault::*;

@@ -212,13 +212,13 @@ fn url(port: u16) -> String {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn standalone_loses_no_updates() {
     check("standalone", &ProxiedServer::start(), url);
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn sentinel_loses_no_updates() {
     let mut running = None;
     check("sentinel", &ProxiedServer::start(), |port| {
@@ -227,7 +227,7 @@ fn sentinel_loses_no_updates() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn cluster_loses_no_updates() {
     let nodes = [(); 2].map(|()| ProxiedServer::with_args(["--cluster-enabled", "yes"]));
     let cluster = ClusterFixture::form(nodes.into(), 2);
@@ -244,7 +244,7 @@ fn cluster_loses_no_updates() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn unfenced_control_loses_updates() {
     let primary = ProxiedServer::start();
     let totals = run("unfenced", &primary.server.url(), &primary);

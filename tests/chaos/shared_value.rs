@@ -158,7 +158,7 @@ fn supervise(spec: &str, quota: u64, first_fault: usize, observed: &Mutex<Observ
 #[case::standalone(Standalone::start)]
 #[case::sentinel(Sentinel::start)]
 #[case::cluster(|| Cluster::with_args([]))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn no_update_is_lost_or_applied_twice<T: Topology>(#[case] start: fn() -> T) {
     let _serial = serialize_cpu_heavy();
     let servers = start();

@@ -165,7 +165,7 @@ fn coverage_gap(
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn standalone() {
     let mut losses = vec![RestartEmpty, DeleteLock, FlushAll];
     if clock_file().is_some() {
@@ -176,14 +176,14 @@ fn standalone() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn sentinel() {
     let losses = [ReplaceFrozenPrimary, Failover];
     soak(Topology::Sentinel, &[PauseSentinel], &losses);
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn cluster() {
     let faults = [MigrateSlot, MigrateSlot, MigrateSlot, PlannedFailover];
     soak(
@@ -194,7 +194,7 @@ fn cluster() {
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::three_nodes(3)]
 #[ignore = "for longer runs"]
 #[case::serial_five_nodes(5)]
@@ -204,21 +204,21 @@ fn redlock(#[case] nodes: usize) {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn moving_address() {
     soak(Topology::MovingAddress, &[PlannedFailover; 2], &[Failover]);
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn min_replicas() {
     soak(Topology::MinReplicas, &[PlannedFailover; 2], &[Failover]);
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::one_server(Topology::Standalone, &[Restart], &[RestartEmpty, DeleteLock, FlushAll])]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::one_replica(Topology::MinReplicas, &[PlannedFailover; 2], &[Failover])]
 #[ignore = "for longer runs"]
 #[case::serial_behind_sentinels(Topology::Sentinel, &[PauseSentinel], &[Failover])]

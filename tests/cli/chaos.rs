@@ -125,7 +125,7 @@ fn spawn_caller(url: &str, log: &Path, n: u32, time: SystemTime) {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn three_hosts_run_200_occurrences() {
     let server = Server::start().unwrap();
     let directory = TempDir::new().unwrap();

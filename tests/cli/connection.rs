@@ -132,7 +132,7 @@ fn with_password_file() -> Cli {
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::with_forced_reconnects(10, true)]
 #[case::with_a_stale_file(4, false)]
 fn job_survives_password_rotation(#[case] rotations: u32, #[case] reconnect: bool) {
@@ -243,7 +243,7 @@ fn self_signed_end_entity_certificate_is_accepted() {
 }
 
 #[test]
-#[ignore = "long tier, because it requires openssl"]
+#[ignore = "long level, because it requires openssl"]
 fn certificate_from_the_command_in_the_deployment_guide_is_accepted() {
     let (cli, ca) = with_certificates();
     let openssl = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out crt -subj /CN=redis \

@@ -116,7 +116,7 @@ fn encoder_is_stopped_when_its_lease_runs_out(cli: Cli) -> TestResult {
 
 #[rstest]
 #[case::brief(ms(100))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::longer_than_the_default_ttl(secs(35))]
 fn two_hosts_avoid_a_device_whose_maintenance_has_met_an_outage(
     cli: Cli,

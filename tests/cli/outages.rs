@@ -87,7 +87,7 @@ fn serial_standby_finishes_the_job_after_a_40_second_outage_with_default_setting
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn standby_finishes_the_job_after_a_sentinel_failover() {
     let mut cli = cli();
     let fixture = start_sentinels(&mut cli);
@@ -241,15 +241,15 @@ fn wait_for_two_attempts(proxy: &Proxy, kind: LockType) {
 #[rstest]
 #[case::run("run", "run", LockType::Fair, "abandoned")]
 #[case::once("once", "once", LockType::Job, "abandoned")]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::reader("run", "run --shared", LockType::Read, "abandoned")]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::writer("run --shared", "run", LockType::Write, "clean")]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::any("run", "run --any", LockType::Fair, "abandoned")]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::any_behind_a_reader("run --shared", "run --any", LockType::Write, "clean")]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::permit("run --permits 1", "run --permits 1", LockType::Permit, "clean")]
 fn waiter_does_not_overlap_with_a_holder_that_the_server_has_forgotten(
     mut cli: Cli,

@@ -55,7 +55,7 @@ fn serial_job_survives_a_stock_failover_in_the_worst_phase() {
 
 /// Every new process has to wait for its own verdict on the replica, which outlasts this `--wait`.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn short_wait_does_not_skip_a_free_job_beside_a_frozen_replica() {
     let cli = cli();
     let fixture = SentinelFixture::start();

@@ -598,35 +598,35 @@ fn run_case(
 
 #[rstest]
 #[case::standalone_frozen(Standalone::start, Fault::Frozen, Company::Alone)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::standalone_refusing(Standalone::start, Fault::Refusing, Company::BesideOtherThreads)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::standalone_stalling(Standalone::start, Fault::Stalling, Company::BesideOtherThreads)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel_frozen(Sentinel::start, Fault::Frozen, Company::BesideOtherThreads)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel_refusing(Sentinel::start, Fault::Refusing, Company::Alone)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel_stalling(Sentinel::start, Fault::Stalling, Company::Alone)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster_frozen(Cluster::start, Fault::Frozen, Company::BesideOtherThreads)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster_refusing(Cluster::start, Fault::Refusing, Company::Alone)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster_stalling(Cluster::start, Fault::Stalling, Company::Alone)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock_frozen(ThreeNodes::start, Fault::Frozen, Company::BesideOtherThreads)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock_refusing(ThreeNodes::start, Fault::Refusing, Company::Alone)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock_stalling(ThreeNodes::start, Fault::Stalling, Company::Alone)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock_refusing_beside_threads(
     ThreeNodes::start,
     Fault::Refusing,
     Company::BesideOtherThreads
 )]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock_stalling_beside_threads(
     ThreeNodes::start,
     Fault::Stalling,

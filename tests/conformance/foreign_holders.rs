@@ -7,7 +7,7 @@ use crate::conformance::fixture::*;
 #[template]
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster_fair_mutex(Env::start::<Cluster>(LockType::Fair))]
 #[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
 fn mutexes(#[case] env: Env) {}

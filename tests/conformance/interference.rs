@@ -8,9 +8,9 @@ use crate::conformance::fixture::*;
 #[template]
 #[rstest]
 #[case::standalone(Env::start::<Standalone>(LockType::Mutex))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel(Env::start::<Sentinel>(LockType::Mutex))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster(Env::start::<Cluster>(LockType::Mutex))]
 #[case::redlock(Env::start::<Redlock>(LockType::Mutex))]
 fn each_topology(#[case] env: Env) {}

@@ -27,17 +27,17 @@ const fn faults(delay: Duration) -> [Action; 7] {
 #[template]
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::standalone_rw_lock_read(Env::start::<Standalone>(LockType::Read))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::standalone_semaphore_many(Env::start::<Standalone>(LockType::Permits))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::replicated_job(Env::start::<Replicated>(LockType::Job))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel_mutex(Env::start::<Sentinel>(LockType::Mutex))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster_rw_lock_write(Env::start::<Cluster>(LockType::Write))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
 fn scripts_and_topologies(#[case] env: Env) {}
 
@@ -302,7 +302,7 @@ fn one_timeout_evicts_all_dead_connections(env: Env) -> TestResult {
 }
 
 #[apply(standalone_mutex)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn many_leases_survive_an_outage_of_almost_half_their_ttl(env: Env) -> TestResult {
     let client = env.builder().ttl(secs(18)).build()?;
     let lock = |i| client.mutex(format!("job{i}")).lock().unwrap();

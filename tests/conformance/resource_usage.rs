@@ -144,7 +144,7 @@ fn dropped_clients_leave_only_expiring_records(env: Env) -> TestResult {
 }
 
 #[apply(standalone_mutex)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn usage_is_bounded_across_many_contended_names(env: Env) -> TestResult {
     let _serial = serialize_cpu_heavy();
     assert_churn_leaves_only_records(&env, 300)

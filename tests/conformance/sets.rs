@@ -132,7 +132,7 @@ fn moved_set(cluster: &ClusterFixture, client: &Client) -> Result<MultiMutex> {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn each_redirected_attempt_has_its_own_timeouts() -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     let set = moved_set(&cluster, &cluster.builder().build()?)?;

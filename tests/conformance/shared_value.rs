@@ -24,7 +24,7 @@ const HOUR: Duration = secs(3600);
 #[template]
 #[rstest]
 #[case::standalone(Standalone::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster(Cluster::start())]
 fn deployments(#[case] servers: impl Topology) {}
 
@@ -329,7 +329,7 @@ fn standalone_rejected_value_is_dropped_if_that_is_safe() {
 /// The process has no room for the JSON, so the check must not build it.
 #[cfg(target_os = "linux")]
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn standalone_value_that_is_too_large_is_rejected_under_a_memory_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
 

@@ -29,7 +29,7 @@ enum Kind {
 #[case::mutex(Kind::Mutex)]
 #[case::multi_mutex(Kind::Multi)]
 #[case::rw_lock_write(Kind::Write)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::job(Kind::Job)]
 fn guard_types(#[case] kind: Kind) {}
 
@@ -101,7 +101,7 @@ impl Kind {
     }
 }
 
-/// These guards share the fence of a `Mutex`, so the default tier does not repeat its other tests.
+/// These guards share the fence of a `Mutex`, so the default level does not repeat its other tests.
 #[rstest]
 fn other_guards_commit_only_while_they_hold_the_lock(
     #[values(Kind::Fair, Kind::Reentrant, Kind::Job)] kind: Kind,

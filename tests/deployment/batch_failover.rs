@@ -114,7 +114,7 @@ fn assert_every_host_returns(
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn every_host_returns_with_sentinel() -> TestResult {
     let fixture = SentinelFixture::start();
     assert_every_host_returns(fixture.builder(), &fixture.servers[0], ["a", "b"], || {
@@ -123,7 +123,7 @@ fn every_host_returns_with_sentinel() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn every_host_returns_on_cluster() -> TestResult {
     let cluster = ClusterFixture::start(3, 1);
     set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);

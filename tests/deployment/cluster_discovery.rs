@@ -228,7 +228,7 @@ fn first_call_does_not_wait_for_a_frozen_seed() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn leader_that_only_renews_survives_the_replacement_of_every_node() -> TestResult {
     let cluster = ClusterFixture::start(1, 1);
     let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);

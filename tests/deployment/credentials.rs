@@ -148,7 +148,7 @@ impl log::Log for Logger {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn lock_survives_ten_rotations_without_leaking_a_secret() {
     static LOG: Logger = Logger(Mutex::new(String::new()));
     static VERSION: AtomicUsize = AtomicUsize::new(0);

@@ -274,7 +274,7 @@ impl Drop for Twemproxy {
 
 /// twemproxy hangs up on a command that it does not know.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn locks_and_jobs_work_through_twemproxy() -> TestResult {
     let server = Server::start()?;
     let (port, statistics) = (Port::reserve()?, Port::reserve()?);

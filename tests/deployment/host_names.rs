@@ -222,7 +222,7 @@ fn assert_clients_survive(
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn no_lock_is_lost_when_one_of_three_sentinels_behind_a_name_fails() {
     with_fake_dns(|| {
         let fixture = SentinelFixture::start();
@@ -242,7 +242,7 @@ fn no_lock_is_lost_when_one_of_three_sentinels_behind_a_name_fails() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn established_clients_move_to_another_address_of_their_server() {
     with_fake_dns(|| {
         let server = Server::start()?;

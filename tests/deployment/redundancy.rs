@@ -147,9 +147,9 @@ fn names() -> Names {
 
 #[rstest]
 #[case::frozen(Fault::Frozen, 0)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::killed(Fault::Killed, 1)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::slow(Fault::Slow, 2)]
 fn redlock_hides_a_node(#[case] fault: Fault, #[case] node: usize) -> TestResult {
     let redlock = RedlockFixture::start(3);
@@ -162,9 +162,9 @@ fn redlock_hides_a_node(#[case] fault: Fault, #[case] node: usize) -> TestResult
 
 #[rstest]
 #[case::frozen(Fault::Frozen, 0)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::killed(Fault::Killed, 1)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::slow(Fault::Slow, 2)]
 fn sentinel_hides_a_sentinel(#[case] fault: Fault, #[case] index: usize) -> TestResult {
     let fixture = SentinelFixture::start();
@@ -176,7 +176,7 @@ fn sentinel_hides_a_sentinel(#[case] fault: Fault, #[case] index: usize) -> Test
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn sentinel_hides_the_replica(
     #[values(Server::kill, Server::pause)] fault: fn(&Server) -> leasehold::Result<()>,
 ) -> TestResult {
@@ -189,13 +189,13 @@ fn sentinel_hides_the_replica(
 
 #[rstest]
 #[case::frozen(Fault::Frozen, 0)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::killed(Fault::Killed, 1)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::slow(Fault::Slow, 2)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::first_seed_killed(Fault::Killed, 0)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::first_seed_slow(Fault::Slow, 0)]
 fn cluster_confines_the_failure_of_a_primary_to_its_own_locks(
     #[case] fault: Fault,

@@ -279,7 +279,7 @@ fn assert_confirmed_writes_survive(kind: Kind, min_replicas: u32) -> TestResult 
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn confirmed_writes_survive_a_failover(
     #[values(Sentinel, Cluster)] kind: Kind,
     #[values(0, 1)] min_replicas: u32,
@@ -346,7 +346,7 @@ fn prepare_increment(client: &Client) -> Result<impl FnOnce() -> Result<()> + Se
 
 #[rstest]
 #[case::sentinel(Sentinel)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster(Cluster)]
 fn transaction_that_waited_for_a_connection_commits_on_the_new_primary(
     #[case] kind: Kind,
@@ -370,7 +370,7 @@ fn transaction_that_waited_for_a_connection_commits_on_the_new_primary(
 /// The client makes no other call, so the transaction itself has to discover the failover.
 #[rstest]
 #[case::exec("EXEC", 0)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::wait("WAIT", 1)]
 fn transaction_stops_waiting_for_a_replaced_primary(
     #[values(Sentinel, Cluster)] kind: Kind,
@@ -396,7 +396,7 @@ fn transaction_stops_waiting_for_a_replaced_primary(
 /// With Sentinel, the client keeps one node, and changes its address. The transaction begins while
 /// that address is still the old one.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn new_primary_behind_a_proxy_that_ignores_watch_is_refused() -> TestResult {
     let failover = Failover::start(Sentinel, 0);
     failover.new_proxy.ignore_watch();
@@ -414,7 +414,7 @@ fn new_primary_behind_a_proxy_that_ignores_watch_is_refused() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn first_write_follows_a_planned_cluster_failover() -> TestResult {
     let failover = Failover::start(Cluster, 0);
     if let Servers::Cluster(cluster) = &failover.servers {
@@ -474,7 +474,7 @@ fn spawn_extend(guard: &MutexGuard) -> JoinHandle<Result<()>> {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn extension_after_a_failover_does_not_fail_with_a_dial_to_the_old_primary() -> TestResult {
     let failover = Failover::start(Sentinel, 0);
     let Servers::Sentinel { fixture, .. } = &failover.servers else {
@@ -511,7 +511,7 @@ fn extension_after_a_failover_does_not_fail_with_a_dial_to_the_old_primary() -> 
 /// On Cluster, a failover does not change where the next dial goes. The renewals have to fail with
 /// the first one, so that their callers take them to the new primary.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn renewals_that_queue_behind_a_dial_leave_a_replaced_cluster_node() {
     let renewals = repeat_if_missed("a failover during the dial", || {
         let failover = Failover::start(Cluster, 0);

@@ -149,7 +149,7 @@ fn demotion_between_an_acquire_and_its_wait_is_retryable() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn blocking_acquire_retries_until_the_replica_returns() -> TestResult {
     let (servers, client) = start();
     servers.replica.pause()?;

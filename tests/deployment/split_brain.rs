@@ -141,7 +141,7 @@ fn listing_does_not_report_the_locks_of_a_replaced_primary() -> TestResult {
 
 /// The sentinels may need two seconds to learn of a failover that the stall has caused.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn commit_after_a_stall_needs_a_later_answer_from_the_sentinels() {
     let servers = SplitBrain::start();
     let commit = |client: Client| {

@@ -338,7 +338,7 @@ fn server_on_path_takes_precedence(#[values("redis-server", "valkey-server")] na
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn slow_install_is_announced_and_does_not_time_out() {
     let sandbox = Sandbox::new();
     fs::write(sandbox.file("hold"), "").unwrap();

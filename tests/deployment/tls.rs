@@ -23,7 +23,7 @@ fn renewals_and_handoffs_work() -> TestResult {
 
 /// The handshake and the password take a round trip each, which adds up to more than a second.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn distant_server_is_reached_with_the_default_timeouts() -> TestResult {
     let (ca, server) = start(false);
     server.server.query::<()>("CONFIG SET requirepass s3cret");

@@ -47,7 +47,7 @@ fn slow_reads_delay_no_other_read_while_a_connection_is_free() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn idle_client_closes_the_extra_connections_of_a_burst() {
     let redis = large_server();
     let client = client_with_long_timeouts(redis.builder());

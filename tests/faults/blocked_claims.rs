@@ -70,7 +70,7 @@ entry_point!(wait_with_default_settings);
 
 /// The server runs the claim without the waiter, so it grants a lease rather than a reservation.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn waiter_that_is_paused_during_its_block_stalls_the_queue_for_one_ttl() -> TestResult {
     const DEFAULT_TTL: Duration = secs(30);
     let redis = ProxiedServer::start();

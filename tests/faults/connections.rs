@@ -13,9 +13,9 @@ const IDLE: Duration = ms(1100);
 #[template]
 #[rstest]
 #[case::standalone(PhantomData::<Standalone>)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel(PhantomData::<Sentinel>)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster(PhantomData::<Cluster>)]
 #[case::redlock(PhantomData::<Redlock>)]
 fn topologies<T: Topology>(#[case] _topology: PhantomData<T>) {}

@@ -33,9 +33,9 @@ fn commit_under_a_multi_mutex(client: &Client, item: &str) -> Result<()> {
 
 #[rstest]
 #[case::standalone(Standalone::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster(Cluster::start())]
 fn retry_loop_commits_each_item_once_through_a_freeze(
     #[case] servers: impl Topology,

@@ -119,7 +119,7 @@ fn tls_client_installs_no_crypto_provider() {
 
 /// Starting and ending a thread locks the address space, so this many get a process of their own.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn five_thousand_threads_share_one_mutex() {
     isolated(contend_with_five_thousand_threads);
 }

@@ -16,13 +16,13 @@ enum Refusal {
 
 #[rstest]
 #[case::standalone(Standalone::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::replicated(Replicated::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster(Cluster::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock(Redlock::start())]
 fn lock_is_renewed_on_the_connection_that_acquired_it(
     #[case] servers: impl Topology,
@@ -60,7 +60,7 @@ fn lock_is_renewed_although_new_connections_hang() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn lock_is_renewed_although_the_replacement_of_its_connection_hangs() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.builder_as("default", "any").ttl(secs(9)).build()?;
@@ -75,7 +75,7 @@ fn lock_is_renewed_although_the_replacement_of_its_connection_hangs() -> TestRes
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn wait_that_is_shorter_than_the_connect_timeout_leaves_time_to_fall_back() -> TestResult {
     let redis = ProxiedServer::start();
     let builder = redis.builder_as("default", "any").io_timeout(secs(10));
@@ -207,7 +207,7 @@ fn rollback_without_time_left_is_sent_and_keeps_the_last_connection() -> TestRes
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn slowly_failing_credentials_provider_costs_no_lock() -> TestResult {
     let redis = ProxiedServer::start();
     let is_down = Arc::new(AtomicBool::new(false));

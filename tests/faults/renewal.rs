@@ -45,7 +45,7 @@ fn failed_renewals_are_retried() {
 /// Two of the longer I/O timeouts would use up the rest of the lease.
 #[rstest]
 #[case::default_timeout(2)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::long_timeout(6)]
 fn lock_survives_an_outage_of_half_its_ttl(#[case] io_timeout: u64) -> TestResult {
     let ttl = secs(18);
@@ -79,7 +79,7 @@ fn unanswered_renewals_do_not_affect_other_locks() -> TestResult {
 
 /// Advancing the clock makes all renewals due at once, without a deadline for the machine to meet.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn hundreds_of_locks_survive_a_partition() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client_with_ttl(LONG_TTL);
@@ -133,7 +133,7 @@ fn watchdog_waits_for_a_connection_but_not_past_the_deadline() -> TestResult {
 /// Authenticating and selecting the database take a round trip each, which adds up to more than a
 /// second. Without a new connection, the lease would expire.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn holder_reconnects_over_a_slow_link_with_the_default_timeouts() -> TestResult {
     let redis = ProxiedServer::start();
     let port = redis.proxy.port();

@@ -63,9 +63,9 @@ fn hold_locks(deployment: Deployment, count: usize, link: Duration, ttl: Duratio
 /// One request at a time could renew 30 of these locks.
 #[rstest]
 #[case::standalone(Deployment::Standalone)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::replicated(Deployment::Replicated)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock(Deployment::Redlock)]
 fn renewals_keep_up_on_a_slow_link(#[case] deployment: Deployment) {
     hold_locks(deployment, 200, ms(300), secs(9), 1);

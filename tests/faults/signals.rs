@@ -93,9 +93,9 @@ entry_point!(cycle_under_signals);
 /// Set `LEASEHOLD_SIGNAL_CYCLES` for a longer run.
 #[rstest]
 #[case::tcp(Transport::Tcp)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::tls(Transport::Tls)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::unix(Transport::Unix)]
 fn no_request_fails_under_signals_and_subprocesses(#[case] transport: Transport) -> TestResult {
     let cycles: u32 = std::env::var("LEASEHOLD_SIGNAL_CYCLES").map_or(Ok(400), |n| n.parse())?;

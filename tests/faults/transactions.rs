@@ -15,11 +15,11 @@ fn increment(guard: &leasehold::MutexGuard) -> leasehold::Result<()> {
 
 #[rstest]
 #[case::standalone(Standalone::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::replicated(Replicated::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster(Cluster::start())]
 fn batch_writes_exactly_once_through_a_freeze(#[case] servers: impl Topology) -> TestResult {
     const THREADS: usize = 64;
@@ -207,7 +207,7 @@ fn proxy_that_takes_over_a_host_name_is_refused() {
 
 /// r2d2 looks for idle connections every 30 seconds.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn proxy_is_refused_after_a_custom_pool_has_closed_the_old_connection() -> TestResult {
     let redis = ProxiedServer::start();
     let manager = leasehold::connection::ConnectionManager::open(redis.proxy.url())?;

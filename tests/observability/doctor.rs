@@ -347,7 +347,7 @@ fn unknown_run_id_does_not_indicate_another_server() -> TestResult {
 
 /// The leader of a failover describes the old primary until every replica follows the new one.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn sentinel_that_is_finishing_a_failover_is_not_reported() {
     let servers = SentinelFixture::start();
     let spare = servers.add_spare_replica();

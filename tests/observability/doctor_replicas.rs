@@ -487,7 +487,7 @@ fn notes_a_working_replica_that_is_not_announced(
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn notes_a_listed_replica_that_cannot_authenticate(
     #[values(Kind::Sentinel, Kind::Cluster)] kind: Kind,
 ) {
@@ -500,7 +500,7 @@ fn notes_a_listed_replica_that_cannot_authenticate(
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn notes_a_ghost_until_it_is_forgotten() {
     let deployment = Deployment::start(Kind::Cluster);
     let id: String = deployment.replica().query("CLUSTER MYID");
@@ -579,7 +579,7 @@ fn ignores_a_replica_that_is_never_promoted(#[values(Kind::Sentinel, Kind::Clust
 
 #[rstest]
 #[case::sentinel(Kind::Sentinel, "credentials")]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster(Kind::Cluster, "bus port")]
 fn notes_a_working_replica_that_is_considered_down(#[case] kind: Kind, #[case] cause: &str) {
     let deployment = Deployment::with_quorum(kind);
@@ -612,7 +612,7 @@ fn notes_a_replica_that_announces_an_unreachable_port() {
 
 #[rstest]
 #[case::sentinel(Kind::Sentinel)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster(Kind::Cluster)]
 fn ignores_a_working_backup_that_is_considered_down(#[case] kind: Kind) {
     let deployment = Deployment::with_quorum(kind);
@@ -629,11 +629,11 @@ fn ignores_a_working_backup_that_is_considered_down(#[case] kind: Kind) {
 
 #[rstest]
 #[case::killed_sentinel(Kind::Sentinel, Server::kill)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::frozen_sentinel(Kind::Sentinel, Server::pause)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::killed_cluster(Kind::Cluster, Server::kill)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::frozen_cluster(Kind::Cluster, Server::pause)]
 fn ignores_a_replica_that_is_down_and_no_longer_working(
     #[case] kind: Kind,
@@ -739,7 +739,7 @@ fn documented_rules(prefix: &str) -> String {
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn healthy_deployment_has_no_findings_for_the_documented_users(
     #[values(Kind::Sentinel, Kind::Cluster)] kind: Kind,
 ) -> TestResult {

@@ -79,7 +79,7 @@ fn holders_and_waiters_are_listed_in_order() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn holders_are_capped_but_all_counted() {
     let redis = ProxiedServer::start();
     let client = redis.direct_client_with_ttl(secs(3600));

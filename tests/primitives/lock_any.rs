@@ -419,13 +419,13 @@ fn twenty_processes_share_four_gpus_while_some_are_killed() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn twenty_processes_share_four_gpus_on_cluster() {
     share_four_gpus_among_twenty_processes(Layout::Cluster);
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn twenty_processes_share_four_gpus_on_redlock() {
     share_four_gpus_among_twenty_processes(Layout::Redlock);
 }
@@ -534,7 +534,7 @@ fn call_behind_a_killed_waiter(servers: &Servers) -> Option<Result<()>> {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn killed_waiter_lets_nobody_overtake_the_queue() {
     for_each([Layout::Standalone, Layout::Redlock], |layout| {
         let round = || call_behind_a_killed_waiter(&Servers::start(layout));

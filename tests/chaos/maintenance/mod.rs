@@ -49,7 +49,7 @@ fn assert_unharmed_everywhere(events: &[Event]) {
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn event_harms_nobody(
     #[values(Sentinel, Cluster, OneAddress)] topology: Topology,
     #[values(

@@ -30,7 +30,7 @@ entry_point!(lock_the_set);
 #[template]
 #[rstest]
 #[case::standalone(Env::start::<Standalone>(LockType::Mutex))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock(Env::start::<Redlock>(LockType::Mutex))]
 fn stores(#[case] env: Env) {}
 

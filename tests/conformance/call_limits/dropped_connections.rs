@@ -22,7 +22,7 @@ fn builder_through(host: &Host, servers: &impl Topology) -> ClientBuilder {
 #[case::sentinel(Sentinel::start())]
 #[case::cluster(Cluster::start())]
 #[case::redlock(Redlock::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn calls_keep_their_default_limits<T: Topology>(#[case] servers: T) -> TestResult {
     let host = Host::start(servers.proxy().port());
     let client = builder_through(&host, &servers).build()?;

@@ -9,9 +9,9 @@ const WAIT: Duration = secs(3);
 #[rstest]
 #[case::mutex(Standalone::with_args, LockType::Fair)]
 #[case::semaphore(Standalone::with_args, LockType::Permits)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel::with_args, LockType::Write)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock(Redlock::with_args, LockType::Fair)]
 fn call_times_out_in_time_and_leaves_the_queue<T: Topology>(
     #[case] start: fn([&'static str; 4]) -> T,

@@ -16,11 +16,11 @@ fn assert_outage<T>(kind: ErrorKind, call: impl FnOnce() -> Result<T>) {
 
 #[rstest]
 #[case::standalone(Standalone::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::cluster(Cluster::start())]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::redlock(Redlock::start())]
 fn every_kind_of_wait_reports_it<T: Topology>(
     #[case] servers: T,

@@ -169,13 +169,13 @@ fn run(kind: Kind, first: First, has_waiter: bool) -> TestResult {
 #[case::read(Kind::Single(LockType::Read))]
 #[case::job(Kind::Single(LockType::Job))]
 #[case::set(Kind::Set)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::reentrant(Kind::Single(LockType::Reentrant))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::fair(Kind::Single(LockType::Fair))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::permit(Kind::Single(LockType::Permit))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::permits(Kind::Single(LockType::Permits))]
 fn only_a_newcomer_overlaps_and_nobody_is_misreported_or_delayed(#[case] kind: Kind) {
     let rows = [

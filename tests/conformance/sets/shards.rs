@@ -85,7 +85,7 @@ entry_point!(fail_and_end);
 #[case::first_is_frozen(&[Frozen, Free], "timed")]
 #[case::last_is_frozen(&[Free, Frozen], "timed")]
 #[case::waits_before_the_frozen_one(&[Free, Busy, Frozen, Free], "timed")]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::try_lock(&[Free, Frozen, Free], "try")]
 fn failed_call_leaves_nothing_on_a_responsive_shard(
     #[case] members: &[Member],

@@ -250,7 +250,7 @@ fn long_write_spares_a_mutex_of_the_same_name() -> TestResult {
     thread::sleep(secs(6));
     servers.servers[1].resume().unwrap();
 })]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn every_update_succeeds_once_during(#[case] event: fn(&StockSentinels)) {
     let servers = StockSentinels::start(1);
     let client = servers.builder().build().unwrap();

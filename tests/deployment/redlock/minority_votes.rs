@@ -153,7 +153,7 @@ fn wait_for_attempts(proxy: &Proxy, count: usize) {
 
 #[rstest]
 #[case::first_node(0)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::last_node(2)]
 fn standby_with_a_minority_vote_polls_once_per_second(#[case] restarted: usize) -> TestResult {
     let redlock = RedlockFixture::start(3);
@@ -176,7 +176,7 @@ fn standby_with_a_minority_vote_polls_once_per_second(#[case] restarted: usize) 
 
 #[rstest]
 #[case::first_node(0)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::last_node(2)]
 fn standby_that_dies_is_not_reported_as_a_crashed_holder(#[case] restarted: usize) -> TestResult {
     let redlock = RedlockFixture::start(3);

@@ -35,7 +35,7 @@ fn waiters_are_served_in_order_with_a_faulty_node(
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn waiters_keep_their_order_when_two_of_five_nodes_fail(
     #[values(Fault::Down, Fault::Frozen, Fault::Slow)] fault: Fault,
 ) -> TestResult {

@@ -178,7 +178,7 @@ fn vote_that_has_expired_on_one_node_is_not_a_crash() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn leader_and_standby_go_through_a_rolling_restart() -> TestResult {
     let (redlock, client) = start(3);
     let leader = LockType::Mutex.of(&redlock.builder().ttl(secs(6)).build()?, "job");

@@ -32,7 +32,7 @@ fn slow_minority_adds_no_latency() -> TestResult {
 
 /// The node receives its backlog in arbitrary order, after the clients have been dropped.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn unresponsive_node_neither_blocks_contenders_nor_keeps_a_key() {
     let redlock = RedlockFixture::start(3);
     black_hole(&redlock, 2..3, true);
@@ -52,7 +52,7 @@ fn unresponsive_node_neither_blocks_contenders_nor_keeps_a_key() {
 
 /// The cleanups that have piled up must not take a round trip each.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn thawed_node_is_cleaned_up_in_few_round_trips() -> TestResult {
     const NAMES: usize = 500;
     let (redlock, client) = start(3);

@@ -20,7 +20,7 @@ fn lock_once_per_thread(redlock: &RedlockFixture, kind: LockType) {
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn hundred_threads_are_served_without_flooding_the_nodes(
     #[values(LockType::Fair, LockType::Mutex)] kind: LockType,
 ) {

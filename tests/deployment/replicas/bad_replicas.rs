@@ -55,7 +55,7 @@ fn assert_unharmed(traffic: &Traffic, primary: &Server) {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn primary_without_replicas_is_never_asked_to_wait() {
     let servers = StockSentinels::start(0);
     let waits = || command_calls(&mut servers.primary().connection(), "wait");

@@ -22,7 +22,7 @@ fn wanted_by_a_new_client(shard: &Shard) -> TestResult<u32> {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn replica_with_two_addresses_counts_once() -> TestResult {
     let shard = Shard::start(Sentinel);
     let replica = shard.successor();
@@ -40,7 +40,7 @@ fn replica_with_two_addresses_counts_once() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn ghost_does_not_count() -> TestResult {
     let shard = Shard::with_replicas(Cluster, 2);
     eventually("the slot map has both replicas", || {
@@ -57,7 +57,7 @@ fn ghost_does_not_count() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn connected_replica_that_has_long_been_silent_does_not_count() -> TestResult {
     let shard = Shard::with_replicas(OneAddress, 2);
     shard.replicas[1].server.pause()?;
@@ -73,7 +73,7 @@ fn connected_replica_that_has_long_been_silent_does_not_count() -> TestResult {
 /// The primary lists only a replica that the sentinels omit, and they list only the promoted one.
 /// Just the leader flags it, and that sentinel is the last to answer.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn promoted_replica_counts_in_addition_to_the_connected_ones() {
     let shard = Shard::start(Sentinel);
     let sentinels = [(); 3].map(|()| Proxy::to(shard.sentinel()));
@@ -110,7 +110,7 @@ fn server_without_replicas_costs_no_round_trip() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn client_with_one_address_notices_a_new_replica() -> TestResult {
     let redis = ProxiedServer::with_args(["--repl-diskless-sync-delay", "0"]);
     let mutex = client_with_long_timeouts(redis.builder()).mutex("job");

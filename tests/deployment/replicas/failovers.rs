@@ -22,7 +22,7 @@ fn assert_survives_failover(servers: &StockSentinels, builder: ClientBuilder) {
 
 /// Shows that the other tests of this file would notice a loss.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn planned_failover_loses_writes_without_waiting() {
     repeat_if_missed("a write during the promotion", || {
         let servers = StockSentinels::start(1);
@@ -47,7 +47,7 @@ fn serial_twenty_planned_failovers_lose_nothing(#[values(1, 2)] replicas: usize)
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn required_replica_does_not_answer_for_the_promoted_one() {
     let servers = StockSentinels::start(2);
     let traffic = Traffic::during(servers.builder().min_replicas(1), true, |_| {
@@ -57,7 +57,7 @@ fn required_replica_does_not_answer_for_the_promoted_one() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn replica_of_priority_zero_does_not_answer_for_the_promoted_one() {
     let servers = StockSentinels::start(2);
     servers.servers[2].query::<()>("CONFIG SET replica-priority 0");
@@ -65,7 +65,7 @@ fn replica_of_priority_zero_does_not_answer_for_the_promoted_one() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn forced_cluster_failover_loses_nothing() {
     let cluster = stock_cluster();
     assert_eq!(cluster.primary_of(TAG), 0);
@@ -98,9 +98,9 @@ fn assert_survives_death(fault: fn(&Server) -> leasehold::Result<()>, down_after
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::killed(Server::kill, Some(5000))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::silent(Server::pause, Some(5000))]
 #[ignore = "takes a minute"]
 #[case::serial_killed(Server::kill, None)]

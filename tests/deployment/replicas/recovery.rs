@@ -21,7 +21,7 @@ fn awaits_replica(shard: &Shard, index: usize, guard: &MutexGuard) -> bool {
 
 /// Two pauses within a minute would otherwise cause a backoff, for the rest of that minute.
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn replicas_that_restart_in_turn_are_awaited_again(
     #[values(Sentinel, OneAddress)] discovery: Discovery,
 ) -> TestResult {
@@ -51,7 +51,7 @@ fn replicas_that_restart_in_turn_are_awaited_again(
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn replicas_that_catch_up_during_the_hold_are_not_left_behind(
     #[values(Sentinel, OneAddress)] discovery: Discovery,
 ) -> TestResult {
@@ -95,9 +95,9 @@ impl log::Log for Logger {
 
 /// If it were left behind, it could answer for the fast one when that is promoted.
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::within_the_first_wait(ms(80))]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::within_the_probe(ms(300))]
 fn slow_replica_is_always_awaited_and_causes_one_warning(#[case] lag: Duration) {
     isolated(|| -> TestResult {
@@ -171,7 +171,7 @@ mod without_threads {
 
     /// A round that stayed undecided would make the client doubt every holder that it sees.
     #[test]
-    #[ignore = "long tier"]
+    #[ignore = "long level"]
     fn waiter_protects_a_forgotten_lock_after_the_prober_has_failed_to_start() -> TestResult {
         // Unlike asking the sentinels, finding a cluster's primary takes no thread.
         let shard = Shard::start(Cluster);

@@ -86,7 +86,7 @@ fn fail_over_during<T>(shard: &Arc<Shard>, program: impl FnOnce() -> T) -> T {
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn idle_client_frees_its_lock_on_the_new_primary(
     #[values(Sentinel, Cluster, OneAddress)] discovery: Discovery,
 ) {
@@ -101,7 +101,7 @@ fn idle_client_frees_its_lock_on_the_new_primary(
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn flush_waits_until_the_new_primary_has_the_release(
     #[values(Sentinel, Cluster, OneAddress)] discovery: Discovery,
 ) {
@@ -120,7 +120,7 @@ fn flush_waits_until_the_new_primary_has_the_release(
 
 /// The program may exit next.
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn last_guard_waits_until_the_new_primary_has_the_release(
     #[values(Sentinel, Cluster, OneAddress)] discovery: Discovery,
 ) -> TestResult {
@@ -159,7 +159,7 @@ fn flush_does_not_wait_for_later_releases() -> TestResult {
 /// A restart changes the primary's history, as a promotion does, but its waiters must still protect
 /// the holders that they have seen.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn restart_is_not_taken_for_a_planned_failover() -> TestResult {
     let shard = Shard::start(OneAddress);
     let names = ["a", "b", "c", "d"];

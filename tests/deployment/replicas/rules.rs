@@ -203,7 +203,7 @@ fn client_continues_once_wait_is_forbidden() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn held_grant_outlasts_its_ttl_and_is_renewed_at_the_end() -> TestResult {
     let servers = Deployment::start();
     let client = servers.client();
@@ -223,7 +223,7 @@ fn held_grant_outlasts_its_ttl_and_is_renewed_at_the_end() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn replica_is_expected_again_once_it_has_caught_up() -> TestResult {
     let servers = Deployment::start();
     let client = servers.client();
@@ -244,7 +244,7 @@ fn replica_is_expected_again_once_it_has_caught_up() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn client_that_is_only_refused_stops_waiting_too() -> TestResult {
     let servers = Deployment::start();
     let client = servers.client();
@@ -427,7 +427,7 @@ fn only_an_integer_is_a_shortfall(#[case] action: Action) -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn hold_continues_while_a_sentinel_flags_a_promotion() -> TestResult {
     let servers = Deployment::start();
     let client = servers.client();
@@ -447,9 +447,9 @@ fn hold_continues_while_a_sentinel_flags_a_promotion() -> TestResult {
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::enough(1, None)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::too_few(2, Some(ErrorKind::Replication))]
 fn minimum_decides_whether_a_shortfall_fails(
     #[case] minimum: u32,
@@ -517,7 +517,7 @@ fn renewal_is_abandoned_when_the_primary_changes() -> TestResult {
 
 /// A standalone client would pause for ten seconds each time.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn failed_renewal_is_retried_every_second() -> TestResult {
     let servers = Sentinel::start();
     let ttl = secs(3600);

@@ -13,7 +13,7 @@ use super::shard::{Shard, bystander, is_wait};
 const MAX_HOLD: Duration = secs(8);
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn dead_replica_makes_no_free_lock_look_busy(
     #[values(Sentinel, Cluster, OneAddress)] discovery: Discovery,
 ) {
@@ -47,7 +47,7 @@ fn begin_long_hold(shard: &Shard, wait: Wait) -> (JoinHandle<Result<()>>, RuleHa
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn cancellation_ends_the_hold() {
     let shard = Shard::start(Sentinel);
     let token = CancellationToken::new();
@@ -59,7 +59,7 @@ fn cancellation_ends_the_hold() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn call_with_a_time_limit_reports_a_long_hold_as_an_outage() {
     let shard = Shard::start(Sentinel);
     let started_at = Instant::now();
@@ -71,7 +71,7 @@ fn call_with_a_time_limit_reports_a_long_hold_as_an_outage() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn call_without_a_time_limit_outlasts_a_long_hold() -> TestResult {
     let shard = Shard::start(Sentinel);
     let (call, probe) = begin_long_hold(&shard, Wait::default());
@@ -82,7 +82,7 @@ fn call_without_a_time_limit_outlasts_a_long_hold() -> TestResult {
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn call_that_does_not_wait_tries_again_after_a_promotion(
     #[values(Sentinel, Cluster, OneAddress)] discovery: Discovery,
     #[values(Duration::ZERO, ms(100))] timeout: Duration,
@@ -100,7 +100,7 @@ fn call_that_does_not_wait_tries_again_after_a_promotion(
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn set_awaits_its_verdicts_together() -> TestResult {
     const NAMES: usize = 32;
     let shard = Shard::start(Sentinel);
@@ -116,7 +116,7 @@ fn set_awaits_its_verdicts_together() -> TestResult {
 
 /// The lease is shorter than the hold.
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn extension_keeps_its_lease_during_the_hold(
     #[values(Sentinel, Cluster, OneAddress)] discovery: Discovery,
     #[values(false, true)] is_promoted: bool,
@@ -142,7 +142,7 @@ fn extension_keeps_its_lease_during_the_hold(
 
 /// The caller plans its next extension from the moment that this one returns.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn extension_counts_from_the_end_of_its_hold() -> TestResult {
     const LEASE: Duration = secs(60);
     let shard = Shard::start(Sentinel);
@@ -159,7 +159,7 @@ fn extension_counts_from_the_end_of_its_hold() -> TestResult {
 
 /// Otherwise, each would pause in turn, while it has the lock.
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn queue_pauses_once_for_a_dead_replica(
     #[values(Sentinel, Cluster, OneAddress)] discovery: Discovery,
 ) -> TestResult {
@@ -186,7 +186,7 @@ fn queue_pauses_once_for_a_dead_replica(
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn hold_costs_no_mutex_of_a_set_its_lease() -> TestResult {
     let shard = Shard::start(Sentinel);
     let set = shard.client().multi_mutex(["a", "b", "c"]);

@@ -146,7 +146,7 @@ fn assert_workers_regain_their_rate(store: Store, slowdown: u32) {
 }
 
 #[rstest]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn workers_regain_their_rate_after_a_burst(
     #[values(Store::Standalone, Store::Redlock, Store::DistantReplica)] store: Store,
 ) {

@@ -33,7 +33,7 @@ fn at_the_start_still_lets_the_hosts_work_in_parallel() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn ends_a_call_that_has_never_reached_the_server() {
     let server = ProxiedServer::start();
     server.proxy.black_hole(true);
@@ -56,7 +56,7 @@ fn uses_no_retries_of_items_that_have_not_begun() -> TestResult {
 
 /// The outage outlasts the TTL, so it fails a completion, and would end an ordinary acquire.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn in_the_middle_is_waited_out() -> TestResult {
     let server = ProxiedServer::start();
     let polled = begin_elsewhere(&server, 0);
@@ -106,7 +106,7 @@ fn give_up(client: Client) -> Error {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn ends_a_call_on_a_server_that_never_grants_a_lock() {
     let (primary, replica, _) = primary_with_replica();
     wait_for_sync(&primary);
@@ -125,7 +125,7 @@ fn ends_a_call_on_a_server_that_never_grants_a_lock() {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn of_one_shard_from_the_start_ends_the_call() -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);
@@ -138,7 +138,7 @@ fn of_one_shard_from_the_start_ends_the_call() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn of_writes_does_not_make_a_standby_quit() -> TestResult {
     let server = ProxiedServer::start();
     let _crashed = begin_elsewhere(&server, 0);
@@ -164,7 +164,7 @@ fn of_writes_does_not_make_a_standby_quit() -> TestResult {
 
 /// The workers give up while the calling thread is retrying a poll.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn between_the_first_read_and_the_first_attempts_ends_the_call() {
     let server = ProxiedServer::start();
     let client = server.client_with_ttl(TTL);

@@ -23,7 +23,7 @@ fn of_a_new_cluster_client_do_not_wait_for_each_other() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn may_together_take_longer_than_a_timeout() -> TestResult {
     let server = ProxiedServer::start();
     batch(&host(&server), 100).run(succeed)?;
@@ -80,14 +80,14 @@ fn freeze_during_each_pipeline(servers: impl Topology) -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn share_one_timeout_on_a_frozen_server() -> TestResult {
     freeze_during_each_pipeline(ProxiedServer::start())?;
     freeze_during_each_pipeline(Cluster::start())
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn of_a_waiting_host_do_not_flood_the_server() {
     const BUSY: usize = 400;
     let server = ProxiedServer::start();

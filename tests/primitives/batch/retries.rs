@@ -42,7 +42,7 @@ fn error_has_the_last_failure_of_each_item_in_order() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn default_is_five_retries_in_31_seconds() {
     let server = ProxiedServer::start();
     let client = host(&server);
@@ -203,7 +203,7 @@ fn item_whose_lease_has_expired_is_retried() -> TestResult {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn completion_that_no_replica_confirms_does_not_end_the_call() -> TestResult {
     let servers = Replicated::start();
     let client = servers.builder().ttl(secs(5)).build()?;

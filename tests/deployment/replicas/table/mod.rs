@@ -22,24 +22,24 @@ type Rule = fn(&Arc<Shard>, &Way);
 #[template]
 #[rstest]
 #[case::replica(rules::replica_has_what_is_confirmed)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::slow_replica(rules::slow_replica_is_awaited)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::dead_replica(rules::dead_replica_fails_no_call)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::full_server(rules::dead_replica_fails_no_call_on_a_full_server)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::forbidden_wait(rules::forbidden_wait_fails_no_call)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::zero(rules::zero_turns_waiting_off)]
 #[case::lost_reply(rules::lost_reply_repeats_no_commit)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::lost_wait(rules::lost_wait_confirms_nothing)]
 #[case::promotion(rules::promotion_voids_what_the_replica_lacks)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::death(rules::death_voids_what_the_replica_lacks)]
 #[case::former_primary(rules::reply_of_a_known_former_primary_is_void)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 #[case::rejection(rules::rejected_request_follows_the_failover)]
 #[case::unconfirmed_holder(rules::unconfirmed_holder_causes_no_cooldown)]
 fn every_rule(#[case] rule: Rule) {}
@@ -55,13 +55,13 @@ fn on_sentinel(rule: Rule) {
 }
 
 #[apply(every_rule)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn on_cluster(rule: Rule) {
     run_every_way(rule, Discovery::Cluster);
 }
 
 #[apply(every_rule)]
-#[ignore = "long tier"]
+#[ignore = "long level"]
 fn behind_one_address(rule: Rule) {
     run_every_way(rule, Discovery::OneAddress);
 }
