@@ -30,20 +30,38 @@ fn ledger(spec: &str) -> SharedValue<Ledger> {
         .with_options(LockOptions::new().ttl(TTL))
 }
 
-/// Makes one update, and returns the new total if it is acknowledged. No reply is ever lost here,
-/// so every other update must leave no trace.
+/// Makes one update, and returns the new total if it is applied. Any other must leave no trace.
 fn update(ledger: &SharedValue<Ledger>, writer: &str, after_read: impl FnOnce()) -> Option<u64> {
+    let (mut own_count, mut total) = (0, 0);
     let result = ledger.update(|ledger| {
         after_read();
-        *ledger.by_writer.entry(writer.into()).or_default() += 1;
+        let count = ledger.by_writer.entry(writer.into()).or_default();
+        *count += 1;
         ledger.total += 1;
-        ledger.total
+        (own_count, total) = (*count, ledger.total);
     });
-    if let Err(error) = &result {
-        let is_lost = error.kind() == ErrorKind::Lost;
-        assert!(is_lost || error.is_retryable(), "{error}");
-    }
-    result.ok()
+    let is_applied = match result {
+        Ok(()) => true,
+        // The server has been starved of CPU time for the rest of the short lease.
+        Err(error) if error.is_indeterminate() => count_of(ledger, writer) == own_count,
+        Err(error) => {
+            let is_lost = error.kind() == ErrorKind::Lost;
+            assert!(is_lost || error.is_retryable(), "{error}");
+            false
+        }
+    };
+    is_applied.then_some(total)
+}
+
+/// Reads under the lock, after which no earlier update can be applied.
+fn count_of(ledger: &SharedValue<Ledger>, writer: &str) -> u64 {
+    let mut count = None;
+    eventually_within(secs(120), "the ledger is read", || {
+        let read = |ledger: &mut Ledger| ledger.by_writer.get(writer).copied().unwrap_or(0);
+        count = ledger.update(read).ok();
+        count.is_some()
+    });
+    count.unwrap()
 }
 
 fn worker() {
@@ -98,6 +116,7 @@ impl Observed {
 /// Runs a worker until it and its replacements have made `quota` updates.
 fn supervise(spec: &str, quota: u64, first_fault: usize, observed: &Mutex<Observed>) {
     let ledger = ledger(spec);
+    let supervisor = format!("supervisor {first_fault}");
     let stall_interval = (quota / 20).max(20);
     let spawn = |remaining: u64| {
         let builder = Child::builder(worker).arg(spec);
@@ -137,9 +156,9 @@ fn supervise(spec: &str, quota: u64, first_fault: usize, observed: &Mutex<Observ
         }
         // Makes the worker's value stale, even if the other workers are done.
         eventually_within(secs(120), "another update succeeds", || {
-            let total = update(&ledger, "supervisor", || ());
+            let total = update(&ledger, &supervisor, || ());
             total
-                .inspect(|total| observed.lock().acknowledge("supervisor", *total))
+                .inspect(|total| observed.lock().acknowledge(&supervisor, *total))
                 .is_some()
         });
         if fault == Fault::Kill {
