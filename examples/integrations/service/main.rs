@@ -9,6 +9,10 @@
 //! ```
 //!
 //! Start as many copies as you like. On `SIGTERM`, a copy finishes its requests and hands over.
+//! After a 503 or a broken connection, a transfer may have committed, so repeat it with the same ID.
+//!
+//! For Sentinel, set `LEASEHOLD_SENTINEL=mymaster,HOST1,HOST2,HOST3` instead of the URL. In your own
+//! project, run `cargo add signal-hook`, and install a logger to see leasehold's warnings.
 
 mod http;
 
@@ -110,7 +114,6 @@ fn route(client: &Client, method: &str, path: &[&str]) -> (u16, String) {
         },
         _ => Ok((400, "invalid request".into())),
     };
-    // A transfer may have committed despite a 503, so its caller must retry with the same ID.
     result.unwrap_or_else(|error| (if may_retry(&error) { 503 } else { 500 }, error.to_string()))
 }
 
@@ -140,6 +143,7 @@ fn transfer(client: &Client, id: &str, accounts: [&str; 2], amount: u32) -> Resu
 }
 
 /// The ID is stored with the balances, so a retry can tell whether an earlier try has committed.
+/// Nothing removes old IDs here.
 fn try_transfer(
     client: &Client,
     id: &str,
