@@ -3,11 +3,11 @@
 mod bad_replicas;
 mod counting;
 mod failovers;
-mod one_address;
 mod recovery;
 mod releases;
 mod rules;
 mod shard;
+mod stand_ins;
 mod table;
 mod traffic;
 mod verdicts;

@@ -10,7 +10,7 @@ use super::shard::Discovery::{self, Cluster, OneAddress, Sentinel};
 use super::shard::{Shard, is_wait};
 
 /// Commits while the link to a replica lags, and returns whether that has the commit at once.
-fn awaits_replica(shard: &Shard, index: usize, guard: &MutexGuard) -> bool {
+pub(super) fn awaits_replica(shard: &Shard, index: usize, guard: &MutexGuard) -> bool {
     shard.links[index].set_lag(ms(200));
     let key = uuid::Uuid::new_v4().to_string();
     guard.transaction::<()>(pipe().set(&key, 1)).unwrap();

@@ -62,8 +62,7 @@ impl Listing {
         self.offsets_not_in(old).next().is_some() && old.offsets_not_in(self).next().is_some()
     }
 
-    /// Whether one of the `count` replicas that were furthest ahead in `old` has gone. Those are the
-    /// ones that writes have waited for.
+    /// Whether one of the `count` replicas that were furthest ahead in `old` has gone.
     fn has_lost_any_of(&self, count: u32, old: &Self) -> bool {
         old.offsets_not_in(self).any(|gone| {
             let ahead = old.offsets.values().filter(|&&offset| offset > gone);
@@ -137,9 +136,8 @@ impl Replicas {
         let Some(mut state) = self.state(endpoint.term()) else {
             return false;
         };
-        // Behind one address, a missing replica could return and hide a promotion at any moment.
-        let is_urgent = self.pool.config.authority.is_none()
-            && (1..state.tally.known()).contains(&state.tally.expected());
+        // A missing replica could return and hide a promotion at any moment.
+        let is_urgent = (1..state.tally.known()).contains(&state.tally.expected());
         let is_due = |at: Instant| is_urgent || now >= at + SURVEY_INTERVAL;
         if !state.surveyed_at.is_some_and(is_due) {
             return false;
@@ -178,10 +176,11 @@ impl Replicas {
         if !info.is_empty() {
             let old = state.listing.clone().unwrap_or_default();
             let expected = state.tally.expected();
-            state.tally.on_connected(listing.connected);
-            if listing.connected < expected || listing.has_lost_any_of(expected, &old) {
+            let in_sync = state.tally.possibly_in_sync(Instant::now());
+            if listing.connected < expected || listing.has_lost_any_of(in_sync, &old) {
                 state.tally.on_departure();
             }
+            state.tally.on_connected(listing.connected);
             // This is another server, or the same one in another role, so the replicas that we expect
             // are not its own. Behind one address, nothing else reveals a failover.
             if old.history.is_some() && old.history != listing.history && expected > 0 {

@@ -17,6 +17,8 @@ pub(super) struct Tally {
     expected: u32,
     /// The highest number since probing last ran its course.
     most: u32,
+    /// How many the primary has listed last, including any that are silent.
+    connected: u32,
     is_probing: bool,
     /// When the number was last lowered, and what it was before.
     lowered_at: Option<Instant>,
@@ -32,7 +34,16 @@ impl Tally {
 
     /// Also counts the replicas that may still return.
     pub(super) fn known(&self) -> u32 {
-        self.expected.max(self.most)
+        self.expected.max(self.most).max(self.connected)
+    }
+
+    /// Returns how many replicas may be in sync. A backoff hides those that have caught up.
+    pub(super) fn possibly_in_sync(&self, now: Instant) -> u32 {
+        if self.backoff(now).is_zero() {
+            self.expected
+        } else {
+            self.known()
+        }
     }
 
     pub(super) fn is_probing(&self) -> bool {
@@ -75,14 +86,15 @@ impl Tally {
     /// behind, so it ends a backoff. Otherwise, the last replica of a rolling restart would still be
     /// left behind when it is promoted.
     pub(super) fn on_connected(&mut self, connected: u32) {
+        self.connected = connected;
         if connected < self.lowered_from {
             self.fell_behind_at = [None; 2];
         }
     }
 
-    /// Notes that an expected replica has gone, which may have been promoted. Those that were left
-    /// behind could catch up and answer for it, so they are expected again. If it returns before the
-    /// next write, that costs a needless shortfall.
+    /// Notes that a replica has gone that was in sync, and so may have been promoted. The others could
+    /// catch up and answer for it, so all are expected. If it returns before the next write, that
+    /// costs a needless shortfall.
     pub(super) fn on_departure(&mut self) {
         self.expected = self.known();
     }

@@ -1,13 +1,15 @@
-//! Behind one address, nothing announces a promoted replica, so another must not answer for it.
+//! Until a promotion is announced, no other replica must answer for the promoted one.
 
 use leasehold::MutexGuard;
 use redis::pipe;
+use rstest::rstest;
 use test_support::prelude::*;
 
-use super::shard::Discovery::OneAddress;
+use super::recovery::awaits_replica;
+use super::shard::Discovery::{self, OneAddress, Sentinel};
 use super::shard::{Shard, is_wait};
 
-/// Switches the address, and commits on a connection that still leads to the old primary.
+/// Announces the promotion, and commits on a connection that still leads to the old primary.
 fn assert_late_commit_is_not_lost(shard: &Shard, guard: &MutexGuard) {
     wait_for_replicas(&shard.primary.server, 1);
     shard.announce();
@@ -48,21 +50,72 @@ fn returning_replica_does_not_answer_for_the_promoted_one() -> TestResult {
     Ok(())
 }
 
-#[test]
-#[ignore = "long level"]
-fn thawed_replica_does_not_answer_for_the_promoted_one() -> TestResult {
-    let shard = Shard::with_replicas(OneAddress, 2);
-    let guard = shard.client().mutex("job").lock()?;
-    let frozen = &shard.replicas[1].server;
-    frozen.pause()?;
-    guard.transaction::<()>(pipe().set("early", 1))?;
-
+/// Promotes the first of two replicas, and then thaws the second.
+fn promote_and_thaw(shard: &Shard) -> TestResult {
     shard.promote();
     eventually("only the frozen replica is listed", || {
         let info: String = shard.primary.query("INFO replication");
         info.contains("connected_slaves:1")
     });
-    frozen.resume()?;
+    Ok(shard.replicas[1].server.resume()?)
+}
+
+#[rstest]
+#[ignore = "long level"]
+fn thawed_replica_does_not_answer_for_the_promoted_one(
+    #[values(OneAddress, Sentinel)] discovery: Discovery,
+) -> TestResult {
+    let shard = Shard::with_replicas(discovery, 2);
+    let guard = shard.client().mutex("job").lock()?;
+    shard.replicas[1].server.pause()?;
+    guard.transaction::<()>(pipe().set("early", 1))?;
+    promote_and_thaw(&shard)?;
+    assert_late_commit_is_not_lost(&shard, &guard);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long level"]
+fn replica_that_froze_before_the_client_began_does_not_answer_either() -> TestResult {
+    let shard = Shard::with_replicas(OneAddress, 2);
+    shard.replicas[1].server.pause()?;
+    eventually("the primary finds the replica silent", || {
+        let info: String = shard.primary.query("INFO replication");
+        let lags = info.lines().filter_map(|line| line.split_once("lag="));
+        lags.map(|(_, lag)| lag.parse::<u32>().unwrap()).max() > Some(2)
+    });
+    let guard = shard.client().mutex("job").lock()?;
+    promote_and_thaw(&shard)?;
+    assert_late_commit_is_not_lost(&shard, &guard);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long level"]
+fn replica_that_a_backoff_keeps_out_does_not_answer_for_the_promoted_one() -> TestResult {
+    let shard = Shard::with_replicas(OneAddress, 2);
+    let guard = shard.client().mutex("job").lock()?;
+    let commit = || guard.transaction::<()>(pipe().set("early", 1));
+    let unsteady = &shard.replicas[1].server;
+    for _ in 0..2 {
+        eventually("the replica is awaited", || {
+            awaits_replica(&shard, 1, &guard)
+        });
+        unsteady.pause()?;
+        commit()?;
+        unsteady.resume()?;
+    }
+    // The replica that is kept out is now ahead of the other.
+    shard.wait_for_replication();
+    shard.links[0].cut();
+    commit()?;
+    commit()?;
+
+    shard.promote();
+    eventually("the promoted replica has gone", || {
+        let info: String = shard.primary.query("INFO replication");
+        info.contains("connected_slaves:1")
+    });
     assert_late_commit_is_not_lost(&shard, &guard);
     Ok(())
 }
