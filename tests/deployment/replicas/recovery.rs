@@ -19,7 +19,6 @@ pub(super) fn awaits_replica(shard: &Shard, index: usize, guard: &MutexGuard) ->
     has_commit
 }
 
-/// Two pauses within a minute would otherwise cause a backoff, for the rest of that minute.
 #[rstest]
 #[ignore = "long level"]
 fn replicas_that_restart_in_turn_are_awaited_again(

@@ -176,8 +176,7 @@ impl Replicas {
         if !info.is_empty() {
             let old = state.listing.clone().unwrap_or_default();
             let expected = state.tally.expected();
-            let in_sync = state.tally.possibly_in_sync(Instant::now());
-            if listing.connected < expected || listing.has_lost_any_of(in_sync, &old) {
+            if listing.connected < expected || listing.has_lost_any_of(expected, &old) {
                 state.tally.on_departure();
             }
             state.tally.on_connected(listing.connected);

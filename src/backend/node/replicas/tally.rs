@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Replicas that stay connected hold callers for at most two shortfalls within this time.
+/// A backoff follows two shortfalls within this time.
 const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -35,15 +35,6 @@ impl Tally {
     /// Also counts the replicas that may still return.
     pub(super) fn known(&self) -> u32 {
         self.expected.max(self.most).max(self.connected)
-    }
-
-    /// Returns how many replicas may be in sync. A backoff hides those that have caught up.
-    pub(super) fn possibly_in_sync(&self, now: Instant) -> u32 {
-        if self.backoff(now).is_zero() {
-            self.expected
-        } else {
-            self.known()
-        }
     }
 
     pub(super) fn is_probing(&self) -> bool {
@@ -105,11 +96,12 @@ impl Tally {
     }
 
     /// Returns for how long the number must not rise, so that a replica that keeps falling behind
-    /// cannot keep holding callers.
-    pub(super) fn backoff(&self, now: Instant) -> Duration {
+    /// cannot keep holding callers. There is no backoff while another replica is awaited, because
+    /// one that has caught up would answer for that one, which could then be promoted without a write.
+    fn backoff(&self, now: Instant) -> Duration {
         match self.fell_behind_at[1] {
-            Some(at) => (at + BACKOFF_WINDOW).saturating_duration_since(now),
-            None => Duration::ZERO,
+            Some(at) if self.expected == 0 => (at + BACKOFF_WINDOW).saturating_duration_since(now),
+            _ => Duration::ZERO,
         }
     }
 }
@@ -179,7 +171,7 @@ mod tests {
             let (mut tally, at) = two_replicas();
             for time in [0, 10] {
                 tally.raise(2, at(time));
-                tally.lower(1, at(time));
+                tally.lower(0, at(time));
                 tally.on_connected(connected);
             }
             assert_eq!(tally.backoff(at(10)).as_secs(), backoff);
@@ -190,13 +182,13 @@ mod tests {
     fn only_a_second_shortfall_within_a_minute_backs_off() {
         let (mut tally, at) = two_replicas();
         for (lowered_at, backoff) in [(0, 0), (60, 0), (70, 50), (125, 5)] {
-            tally.lower(1, at(lowered_at));
+            tally.lower(0, at(lowered_at));
             assert_eq!(tally.backoff(at(lowered_at)).as_secs(), backoff);
         }
         tally.stop_probing();
         tally.on_listed(2, at(129));
         tally.raise(2, at(129));
-        assert_eq!(tally.expected(), 1);
+        assert_eq!(tally.expected(), 0);
         tally.raise(2, at(130));
         assert_eq!(tally.expected(), 2);
     }
