@@ -76,6 +76,25 @@ fn replicas_that_catch_up_during_the_hold_are_not_left_behind(
     Ok(())
 }
 
+/// Such a probe takes a second, and the calls that were on their way at the return would wait for it.
+#[rstest]
+#[ignore = "long level"]
+fn return_of_a_replica_starts_no_probe_for_a_second_one(
+    #[values(Sentinel, OneAddress)] discovery: Discovery,
+) -> TestResult {
+    let shard = Shard::start(discovery);
+    let guard = shard.client().mutex("job").lock()?;
+    shard.successor().server.pause()?;
+    guard.transaction::<()>(pipe().incr("count", 1))?;
+    shard.successor().server.resume()?;
+    eventually("the replica is awaited again", || {
+        awaits_replica(&shard, 0, &guard)
+    });
+    let is_for_two = |request: &Request| is_wait(request) && request.args[1] == b"2";
+    assert_eq!(shard.primary.proxy.count(is_for_two), 0);
+    Ok(())
+}
+
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 struct Logger;

@@ -248,6 +248,10 @@ impl Replicas {
         }
         let began_at = Instant::now();
         let acknowledged = self.connect(inquiry.term).and_then(|mut pooled| {
+            // Inquiries would wait a whole second behind a probe for a replica that does not exist.
+            if wanted > self.known(inquiry.term) {
+                return Ok(0);
+            }
             self.probe_for(
                 pooled.managed.connection()?,
                 inquiry,
@@ -267,6 +271,13 @@ impl Replicas {
         }
         // A proxy may answer without waiting, and so does a replica that is kept out by a backoff.
         Some(MAX_REPLICA_LAG.saturating_sub(began_at.elapsed()))
+    }
+
+    /// Returns how many replicas could acknowledge a probe in `term`, once they have all returned.
+    fn known(&self, term: Term) -> u32 {
+        let announced = self.announced.lock().count;
+        let listed = self.state(term).map_or(0, |state| state.tally.known());
+        listed.max(announced)
     }
 
     fn replaced(&self) -> Failure {
