@@ -167,8 +167,9 @@ fn connecting_to_redlock_does_not_make_a_stuck_gate_seem_to_move() {
     assert_eq!(tries_after_slow_authentication(Redlock::start()), 0);
 }
 
-/// Counts the tries at a gate that is one second old, if the first `WAIT` takes `delay`.
-fn tries_beside_a_replica(delay: Duration, prepare: fn(&Client)) -> usize {
+/// Counts the tries at a gate that is one second old, if each `WAIT` takes `delay` until
+/// `prepare` removes that rule.
+fn tries_beside_a_replica(delay: Duration, prepare: fn(&Client, RuleHandle)) -> usize {
     let sentinel = Sentinel::with_args(["--repl-diskless-sync-delay", "0"]);
     let node = sentinel.node();
     let port = node.server.port().to_string();
@@ -176,17 +177,20 @@ fn tries_beside_a_replica(delay: Duration, prepare: fn(&Client)) -> usize {
     wait_for_sync(&node.server);
     on_look(node, one_second_old, ms(0));
     let is_for_replica = |request: &Request| request.name() == "WAIT" && request.args[1] == b"1";
-    node.proxy.once(is_for_replica, Action::DelayReply(delay));
+    let slowness = node.proxy.always(is_for_replica, Action::DelayReply(delay));
     let client = client_with_long_timeouts(sentinel.builder());
-    prepare(&client);
+    prepare(&client, slowness);
     node.proxy.reset_counts();
     count_tries_of(&client, std::slice::from_ref(node))
 }
 
 #[test]
 fn waiting_for_a_replica_does_not_make_a_moving_gate_seem_stuck() {
-    // A release would wait for the replica too, and would replace the measurement.
-    let write = |client: &Client| std::mem::forget(client.mutex("earlier").lock().unwrap());
+    // The latest `WAIT` counts. That is the prober's if the replica is late, and a release has one too.
+    let write = |client: &Client, slowness: RuleHandle| {
+        std::mem::forget(client.mutex("earlier").lock().unwrap());
+        slowness.remove();
+    };
     assert_eq!(tries_beside_a_replica(secs(1), write), 8);
 }
 
@@ -194,7 +198,7 @@ fn waiting_for_a_replica_does_not_make_a_moving_gate_seem_stuck() {
 #[test]
 #[ignore = "needs a quiet machine"]
 fn serial_client_that_has_not_written_measures_the_wait_for_its_replica() {
-    assert_eq!(tries_beside_a_replica(ms(200), |_| ()), 8);
+    assert_eq!(tries_beside_a_replica(ms(200), |_, _| ()), 8);
 }
 
 /// The first node replies at once, the second after `delay`, and the third fails.
