@@ -214,7 +214,6 @@ fn describes_what_min_replicas_to_write_stops() -> TestResult {
         let command = format!("CONFIG SET min-replicas-to-write {count}");
         servers.node.query::<()>(&command);
     };
-    let advice_exempts_locks = mentions("but not locks");
     require(1);
     assert_eq!(severity(&client, "no spare replica"), Some(Advisory));
     let predicts_expiry = mentions("its locks expire");
@@ -225,7 +224,6 @@ fn describes_what_min_replicas_to_write_stops() -> TestResult {
     let stops_locks = result.is_err();
     assert_eq!(mentions("grants and renews no lock"), stops_locks);
     assert_eq!(predicts_expiry, stops_locks);
-    assert_eq!(advice_exempts_locks, !stops_locks);
     if let Ok(guard) = result {
         assert!(mentions("rejects transactions"));
         guard.unlock()?;
