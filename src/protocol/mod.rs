@@ -38,6 +38,8 @@ pub(crate) use job::*;
 pub use job::{AttemptOutcome, Skip};
 pub use keys::LockKind;
 pub(crate) use keys::{Keys, validate_namespace};
+#[cfg(all(test, unix, feature = "cron", feature = "testing"))]
+pub(crate) use lua::{JOB_ACQUIRE, JOB_RELEASE};
 pub(crate) use permits::*;
 pub(crate) use record::*;
 pub(crate) use redlock::*;

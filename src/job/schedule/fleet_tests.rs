@@ -7,10 +7,10 @@ use std::time::UNIX_EPOCH;
 
 use jiff::Timestamp;
 use redis::{Connection, Script, Value, from_redis_value_ref};
-use test_support::prelude::script_source;
 
 use super::cron::Crontab;
 use super::*;
+use crate::protocol::{JOB_ACQUIRE, JOB_RELEASE};
 use crate::testing::Server;
 
 const SEEDS: u64 = 120;
@@ -98,8 +98,7 @@ struct Job {
 
 impl Job {
     fn new(server: &Server) -> Self {
-        let with_virtual_clock = |name| {
-            let source = script_source(name);
+        let with_virtual_clock = |source: &str| {
             assert!(source.contains("redis.call('TIME')"));
             Script::new(&source.replace(
                 "redis.call('TIME')",
@@ -109,8 +108,8 @@ impl Job {
         let client = redis::Client::open(server.url()).unwrap();
         Self {
             connection: client.get_connection().unwrap(),
-            acquire: with_virtual_clock("job/acquire"),
-            release: with_virtual_clock("job/release"),
+            acquire: with_virtual_clock(JOB_ACQUIRE.source),
+            release: with_virtual_clock(JOB_RELEASE.source),
             calls: 0,
         }
     }

@@ -3,7 +3,7 @@
 
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
-#[cfg(all(test, unix, feature = "cron"))]
+#[cfg(all(test, unix, feature = "cron", feature = "testing"))]
 mod fleet_tests;
 
 use std::sync::Arc;
