@@ -222,16 +222,20 @@ fn held_grant_outlasts_its_ttl_and_is_renewed_at_the_end() -> TestResult {
     Ok(guard.lease().verify()?)
 }
 
+/// A second replica stays away, because the probe for it shows that the first has been noticed.
 #[test]
 #[ignore = "long level"]
 fn replica_is_expected_again_once_it_has_caught_up() -> TestResult {
     let servers = Deployment::start();
+    let spare = servers.fixture.add_spare_replica();
     let client = servers.client();
+    spare.pause()?;
     servers.replica().pause()?;
     probe(&client, "job")?;
     servers.proxy.reset_counts();
     probe(&client, "job")?;
-    assert_eq!(servers.waits(), 0);
+    let waits = |request: &Request| request.name() == "WAIT" && !is_probe(request);
+    assert_eq!(servers.proxy.count(waits), 0);
 
     servers.replica().resume()?;
     let wants_two = |request: &Request| is_probe(request) && request.args[1] == b"2";
