@@ -25,7 +25,7 @@ body:
     attributes:
       label: Versions
       description: leasehold and its Cargo features, the server, Rust and the operating system.
-      placeholder: leasehold 0.1.0 with tls, Redis 7.2.11, Rust 1.95, Debian 12
+      placeholder: leasehold 0.1.0 with tls, Redis 7.2.11, Rust 1.100, Debian 12
     validations:
       required: true
   - type: dropdown

@@ -29,7 +29,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, unbounded};
-use parking_lot::Mutex;
+use parking_lot::{FairMutex, Mutex};
 use redis::Value;
 
 use self::replicas::ListedReplica;
@@ -60,8 +60,9 @@ pub(crate) struct Sentinel {
     clock: Clock,
     sentinels: Vec<SentinelNode>,
     /// Admits one thread at a time to [`Self::discover`]. Those that wait here can usually share
-    /// the result of the thread ahead of them, so a crowd of callers sends few queries.
-    discovering: Mutex<()>,
+    /// the result of the thread ahead of them, so a crowd of callers sends few queries. It is fair
+    /// because it is held during I/O, so a caller that kept being overtaken would time out.
+    discovering: FairMutex<()>,
     /// When the last successful discovery began.
     confirmed_at: Mutex<Option<BootTime>>,
     /// When a request last had a transient failure.
@@ -158,7 +159,7 @@ impl Sentinel {
             service,
             clock: Clock::default(),
             sentinels: endpoints.into_iter().map(monitor).collect(),
-            discovering: Mutex::default(),
+            discovering: FairMutex::default(),
             confirmed_at: Mutex::default(),
             failed_at: Mutex::default(),
             gave_up_at: Mutex::default(),
