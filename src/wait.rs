@@ -1,6 +1,5 @@
 //! Timeouts and cancellation for acquires.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -267,7 +266,7 @@ impl CancellationToken {
     /// # Ok::<(), leasehold::Error>(())
     /// ```
     #[must_use]
-    pub fn cancelled(&self) -> &Receiver<Infallible> {
+    pub fn cancelled(&self) -> &Receiver<!> {
         &self.0.receiver
     }
 }

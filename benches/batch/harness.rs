@@ -1,6 +1,5 @@
 //! Runs batches, and measures their time and their cost to the server.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -119,7 +118,7 @@ pub(crate) fn run_batch(url: &str, items: usize, work: impl Fn() + Sync) -> Resu
         .with_threads(THREADS)
         .run(|_, _| {
             work();
-            Ok::<(), Infallible>(())
+            Ok::<(), !>(())
         })?;
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! The acquire command, and the part of it that depends on the kind of lock.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -195,7 +194,7 @@ impl FromRedisValue for NoReply {
 
 impl AcquireSpec for MutexSpec {
     type Reply = NoReply;
-    type Done = Infallible;
+    type Done = !;
 
     fn mode(&self) -> Mode {
         Mode::Exclusive
@@ -207,7 +206,7 @@ impl AcquireSpec for MutexSpec {
             .optional_arg(acquire.valid_sighting())
     }
 
-    fn conclude(&self, reply: NoReply) -> Result<Infallible> {
+    fn conclude(&self, reply: NoReply) -> Result<!> {
         match reply {}
     }
 }

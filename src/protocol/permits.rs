@@ -1,6 +1,5 @@
 //! The commands that only semaphores and read-write locks use.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use super::acquire::{Acquire, AcquireSpec, NoReply, WakeKey};
@@ -35,7 +34,7 @@ impl PermitsSpec {
 
 impl AcquireSpec for PermitsSpec {
     type Reply = NoReply;
-    type Done = Infallible;
+    type Done = !;
 
     fn mode(&self) -> Mode {
         self.0
@@ -47,7 +46,7 @@ impl AcquireSpec for PermitsSpec {
             .optional_arg(acquire.valid_sighting())
     }
 
-    fn conclude(&self, reply: NoReply) -> Result<Infallible> {
+    fn conclude(&self, reply: NoReply) -> Result<!> {
         match reply {}
     }
 }

@@ -3,7 +3,6 @@
 //! The acquire brings the value, and [`Store`] writes it and releases the lock. Lua copies what
 //! passes through a script, and scripts share connections, so a long value takes neither way.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +32,7 @@ pub(crate) struct ValueSpec {
 
 impl AcquireSpec for ValueSpec {
     type Reply = NoReply;
-    type Done = Infallible;
+    type Done = !;
 
     fn mode(&self) -> Mode {
         Mode::Exclusive
@@ -47,7 +46,7 @@ impl AcquireSpec for ValueSpec {
             .arg(max_len)
     }
 
-    fn conclude(&self, reply: NoReply) -> Result<Infallible> {
+    fn conclude(&self, reply: NoReply) -> Result<!> {
         match reply {}
     }
 }

@@ -1,6 +1,5 @@
 //! The traits that let one function accept any guard.
 
-use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 use std::{fmt, slice};
@@ -89,7 +88,7 @@ pub trait Guard: fmt::Debug + Sealed {
     /// Returns a channel that disconnects when the lock is lost or released.
     ///
     /// See [`Lease::ended`] for an example.
-    fn ended(&self) -> &Receiver<Infallible> {
+    fn ended(&self) -> &Receiver<!> {
         // The leases of a `MultiMutex` share one channel.
         self.leases()[0].ended()
     }

@@ -1,6 +1,5 @@
 //! Locking all of several mutexes, or any one of them.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::{Duration, Instant};
@@ -342,7 +341,7 @@ impl MultiMutexGuard {
     /// Returns a channel that disconnects as soon as any of the mutexes is lost or released.
     ///
     /// See [`Lease::ended`].
-    pub fn ended(&self) -> &Receiver<Infallible> {
+    pub fn ended(&self) -> &Receiver<!> {
         self.raw.ended()
     }
 

@@ -1,6 +1,5 @@
 //! Guards that can move between threads.
 
-use std::convert::Infallible;
 use std::fmt;
 
 use crossbeam_channel::Receiver;
@@ -156,7 +155,7 @@ impl Sendable<MultiMutexGuard> {
     }
 
     /// Returns a channel that disconnects as soon as any of the mutexes is lost or released.
-    pub fn ended(&self) -> &Receiver<Infallible> {
+    pub fn ended(&self) -> &Receiver<!> {
         // The leases of a `MultiMutex` share one channel.
         self.leases[0].ended()
     }

@@ -1,6 +1,5 @@
 //! A one-shot broadcast, used for cancellation and for the end of a lease.
 
-use std::convert::Infallible;
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Select, Sender, bounded};
@@ -9,8 +8,8 @@ use parking_lot::Mutex;
 /// A latch that any number of threads can wait on. The leases of a `MultiMutex` share one.
 #[derive(Debug)]
 pub(crate) struct Signal {
-    sender: Mutex<Option<Sender<Infallible>>>,
-    pub(crate) receiver: Receiver<Infallible>,
+    sender: Mutex<Option<Sender<!>>>,
+    pub(crate) receiver: Receiver<!>,
 }
 
 impl Default for Signal {

@@ -1,5 +1,7 @@
 //! `--max-hold` limits the command's run time, as `timeout` does.
 
+use std::assert_matches;
+
 use crate::prelude::*;
 
 /// The command exits with 0 in response to SIGTERM.
@@ -37,7 +39,7 @@ fn lock_is_renewed_during_the_grace_period(cli: Cli) {
 fn next_holder_learns_that_the_work_was_cut_short(cli: Cli) {
     cli.run("run --max-hold 0.1 job -- sleep 60").code(124);
     let guard = cli.mutex().try_lock().unwrap();
-    assert!(matches!(guard.predecessor(), Predecessor::Abandoned { .. }));
+    assert_matches!(guard.predecessor(), Predecessor::Abandoned { .. });
 }
 
 #[rstest]

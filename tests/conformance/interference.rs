@@ -1,5 +1,7 @@
 //! Other threads and earlier stalls neither delay a call nor fail it.
 
+use std::assert_matches;
+
 use leasehold::telemetry::EventKind;
 use test_support::Action::*;
 
@@ -68,7 +70,7 @@ fn try_lock_does_not_repeat_the_error_of_another_thread(env: Env) -> TestResult 
 
     // The waiter is usually still backing off, but may already hold the lock.
     let error = error_kind(lock.try_lock());
-    assert!(matches!(error, None | Some(WouldBlock)), "{error:?}");
+    assert_matches!(error, None | Some(WouldBlock), "{error:?}");
     waiter.join()?;
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! What a holder learns about the previous one after a release, panic, crash or rollback.
 
+use std::assert_matches;
+
 use leasehold::MutexGuard;
 use leasehold::Predecessor::{Clean, Panicked};
 use leasehold::inspect::LockInfo;
@@ -124,7 +126,7 @@ fn killed_waiter_does_not_hide_a_panic(env: Env) -> TestResult {
 #[track_caller]
 fn assert_free_after_panic(info: LockInfo) {
     assert_eq!(info.state, LockState::Free);
-    assert!(matches!(info.predecessor, Panicked { .. }), "{info:?}");
+    assert_matches!(info.predecessor, Panicked { .. }, "{info:?}");
 }
 
 #[test]

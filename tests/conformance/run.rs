@@ -1,5 +1,6 @@
 //! What `run` returns, and what it tells the next holder.
 
+use std::assert_matches;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use leasehold::Predecessor::Clean;
@@ -197,7 +198,7 @@ fn failure_starts_the_cooldown(servers: impl Topology, kind: Kind) -> TestResult
     for lock in kind.locks(&servers.direct_client()) {
         let info = lock.inspect()?;
         assert_eq!(info.state, LockState::Cooldown);
-        assert!(matches!(info.predecessor, Predecessor::Abandoned { .. }));
+        assert_matches!(info.predecessor, Predecessor::Abandoned { .. });
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! Replies that no Redis server sends cause errors, but no panics and no orphaned locks.
 
+use std::assert_matches;
+
 use leasehold::ErrorKind::{Script, Unavailable};
 
 use crate::faults::util::*;
@@ -57,7 +59,7 @@ fn for_each_reply(test: fn(&Proxy, &Client, Action) -> TestResult) {
 #[track_caller]
 fn assert_rejected<T>(result: leasehold::Result<T>) {
     let error = result.map(drop).unwrap_err();
-    assert!(matches!(error.kind(), Script | Unavailable), "{error:?}");
+    assert_matches!(error.kind(), Script | Unavailable, "{error:?}");
     assert_eq!(error.name(), Some("job"));
 }
 

@@ -1,5 +1,6 @@
 //! The caller's timeouts and hold limits apply on every path, whatever the server does.
 
+use std::assert_matches;
 use std::net::{Ipv4Addr, TcpStream};
 
 use leasehold::Error;
@@ -50,7 +51,7 @@ fn assert_fails_at_deadline(client: &Client, name: &str, timeout: Duration) -> E
     let (elapsed, result) = timed(|| client.mutex(name).try_lock_for(timeout));
     assert_in_time(elapsed, timeout, "try_lock_for");
     let error = result.unwrap_err();
-    assert!(matches!(error.kind(), TimedOut | Unavailable), "{error}");
+    assert_matches!(error.kind(), TimedOut | Unavailable, "{error:?}");
     error
 }
 

@@ -1,5 +1,6 @@
 //! `MultiMutex::lock_any`. Waiters queue for a gate, whose holder polls the members.
 
+use std::assert_matches;
 use std::collections::{BTreeSet, VecDeque};
 
 use leasehold::inspect::LockInfo;
@@ -229,14 +230,14 @@ fn gate_emits_no_events_and_losing_it_is_not_an_error() -> TestResult {
     let (acquired, released) = (events.next().unwrap(), events.next().unwrap());
     assert_eq!([acquired.name(), released.name()], ["gpu:2"; 2]);
     let (acquired, released) = (acquired.kind(), released.kind());
-    assert!(matches!(
+    assert_matches!(
         acquired,
         EventKind::Acquired {
             contended: true,
             ..
         }
-    ));
-    assert!(matches!(released, EventKind::Released { .. }));
+    );
+    assert_matches!(released, EventKind::Released { .. });
     Ok(())
 }
 

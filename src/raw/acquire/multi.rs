@@ -1,6 +1,5 @@
 //! Ordered locking of several mutexes.
 
-use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
@@ -140,7 +139,7 @@ impl RawMultiGuard {
         self.leases.iter().try_for_each(Lease::check)
     }
 
-    pub(crate) fn ended(&self) -> &Receiver<Infallible> {
+    pub(crate) fn ended(&self) -> &Receiver<!> {
         &self.ended.receiver
     }
 

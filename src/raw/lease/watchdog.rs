@@ -2,7 +2,6 @@
 //!
 //! The `starter` decides when to spawn it.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -28,7 +27,7 @@ pub(crate) struct Watchdog {
     pub(super) stop: Arc<Signal>,
     pub(crate) thread: JoinHandle<()>,
     /// Disconnects when the thread finishes, which allows a join with a timeout.
-    finished: Receiver<Infallible>,
+    finished: Receiver<!>,
 }
 
 impl Watchdog {

@@ -1,5 +1,7 @@
 //! A replica that fails costs one short pause, and no error.
 
+use std::assert_matches;
+
 use rstest::rstest;
 use test_support::prelude::*;
 
@@ -95,7 +97,7 @@ fn serial_client_pauses_once_and_regains_its_rate(
         "{fault:?}: pauses {pauses:?}, then {:.2} of the rate",
         after / before
     );
-    assert!(matches!(pauses[..], [pause] if pause <= MAX_PAUSE));
+    assert_matches!(pauses[..], [pause] if pause <= MAX_PAUSE);
     assert!(later_pauses.is_empty() && after >= 0.9 * before);
 }
 

@@ -1,6 +1,8 @@
 //! What a run learns about the previous one. Only a completion or `release_unused` reports no
 //! failure.
 
+use std::assert_matches;
+
 use super::*;
 
 /// A way to leave the job unfinished without a crash.
@@ -105,7 +107,7 @@ fn failure_does_not_hide_an_earlier_panic() {
     let (_server, job) = setup_job();
     panic_during(begin(&job));
     let panicked = peek(&job);
-    assert!(matches!(panicked, Predecessor::Panicked { .. }));
+    assert_matches!(panicked, Predecessor::Panicked { .. });
     for failure in FAILURES {
         failure.run(&job, || {});
         assert_eq!(peek(&job), panicked, "{failure:?}");
