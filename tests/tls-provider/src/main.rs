@@ -70,6 +70,7 @@ fn ping_with_own_tls(ca: &CertificateAuthority, port: u16) -> TestResult {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.root_pem().as_bytes())?)?;
     // This panics if leasehold has enabled a second provider.
+    #[expect(deprecated, reason = "users' programs still call it")]
     let config = ClientConfig::builder()
         .with_root_certificates(roots)
         .with_no_client_auth();
