@@ -21,7 +21,7 @@ use ::std::time::{Duration, Instant};
 /// Polls until `ready` returns a value or the timeout elapses.
 fn wait<R>(deadline: Option<Instant>, mut ready: impl FnMut() -> Option<R>) -> Option<R> {
     let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-    let mut polls_left = timeout.map_or(u128::MAX, |timeout| timeout.as_millis() + 1);
+    let mut polls_left = timeout.map_or(primitive::u128::MAX, |timeout| timeout.as_millis() + 1);
     loop {
         preempt();
         if let Some(ready) = ready() {

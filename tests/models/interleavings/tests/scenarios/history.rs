@@ -55,7 +55,7 @@ impl History {
                     self.outstanding.remove(owner);
                     self.released.insert(owner.into());
                 }
-                [_, script, "2", _, _, owner, _ttl] if is(script, &lua::MUTEX_RENEW) => {
+                [_, script, "2", _, _, owner, ..] if is(script, &lua::MUTEX_RENEW) => {
                     self.renewals += 1;
                     assert!(!self.released.contains(owner), "renewed after release");
                 }
