@@ -72,9 +72,13 @@ fn set_shares_one_wait_and_its_round_trip() -> TestResult {
 
 #[test]
 fn unacknowledged_set_is_rolled_back() -> TestResult {
-    let (servers, client) = start();
-    servers.replica.pause()?;
-    let result = client.multi_mutex(["a", "b", "c"]).try_lock_for(secs(1));
+    // After a stall, the acquires time out before their `WAIT` begins.
+    let (servers, _client, result) = repeat_if_stalled(ms(500), || {
+        let (servers, client) = start();
+        servers.replica.pause().unwrap();
+        let result = client.multi_mutex(["a", "b", "c"]).try_lock_for(secs(1));
+        (servers, client, result)
+    });
     assert_fails(result, ErrorKind::Replication);
     let is_free = |name: &&str| LockType::Mutex.is_free(&servers, name);
     eventually("all are free", || ["a", "b", "c"].iter().all(is_free));
