@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::backend::budget::Budget;
-use crate::backend::failure::Failure;
 use crate::timing::{MAX_REPLICA_HOLD, PRIMARY_POLL_INTERVAL};
 use crate::util::signal::Signal;
 
@@ -18,8 +17,8 @@ pub(crate) trait Hold {
     }
 
     /// Renews the caller's lease if that is due, and returns the time until the next call.
-    fn keep_alive(&self) -> Result<Duration, Failure> {
-        Ok(PRIMARY_POLL_INTERVAL)
+    fn keep_alive(&self) -> Duration {
+        PRIMARY_POLL_INTERVAL
     }
 }
 

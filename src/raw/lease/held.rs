@@ -1,93 +1,209 @@
-//! An `extend` or a downgrade that too few replicas have acknowledged.
+//! Keeps a lease alive while its grant, `extend` or downgrade is held for a verdict on the replicas.
 //!
-//! Its reply is held for seconds, during which no watchdog renews the lease. The caller therefore
-//! keeps the lease from running out, as it does for a held grant.
+//! That takes seconds, during which no watchdog renews the lease, so the caller does. Those renewals
+//! wait for no replica, and a failover can therefore undo them:
+//!
+//! 1. The replica is promoted, and the request is held.
+//! 2. The caller renews the lease on the old primary, and moves its deadline.
+//! 3. The request succeeds on the new primary, where the lease ends before that deadline.
+//!
+//! A lease that has been kept alive is therefore renewed once more after the hold.
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::LeaseState;
 use crate::backend::{Backend, Budget, Cause, Failure, Hold};
-use crate::error::LossReason;
+use crate::error::{Delivery, LossReason};
 use crate::protocol::{Owner, Ownership, Renew};
-use crate::timing::MAX_VERDICT_WAIT;
+use crate::timing::{MAX_VERDICT_WAIT, is_long_hold};
+use crate::util::clock::{BootTime, Clock};
+use crate::util::signal::Signal;
 
-/// How often the lease is looked at.
-const INTERVAL: Duration = Duration::from_millis(250);
-/// A lease with less than `MIN_LEFT` is renewed for `TTL`. That is brief, because it may exceed what
-/// the caller has asked for.
-const MIN_LEFT: Duration = Duration::from_millis(1500);
-const TTL: Duration = Duration::from_secs(2);
+/// The longest time between two looks at the lease.
+const MAX_INTERVAL: Duration = Duration::from_millis(250);
+/// What a lease that has a holder is renewed for. That is brief, because it may exceed what the
+/// caller has asked for.
+const BRIEF_TTL: Duration = Duration::from_secs(2);
 
 pub(in crate::raw) struct HeldLease<'a> {
     backend: &'a Backend,
-    lease: &'a LeaseState,
-    /// Who has the lease on the server once the request has been applied.
-    owner: Owner,
-    was_held: Cell<bool>,
+    clock: &'a Clock,
+    renew: Renew,
+    /// `None` for a grant, which has no holder yet.
+    lease: Option<&'a LeaseState>,
+    /// When the request or the latest renewal was sent.
+    leased_at: Cell<BootTime>,
+    /// How long the caller waits for the verdict.
+    limit: Duration,
+    cancellations: &'a [Arc<Signal>],
+    /// When the hold began, if it has.
+    held_since: Cell<Option<Instant>>,
     was_renewed: Cell<bool>,
 }
 
 impl<'a> HeldLease<'a> {
-    pub(in crate::raw) fn new(backend: &'a Backend, lease: &'a LeaseState, owner: Owner) -> Self {
+    /// For an attempt to acquire that was sent at `sent_at`, and whose lease `renew` would renew.
+    pub(in crate::raw) fn of_grant(
+        backend: &'a Backend,
+        clock: &'a Clock,
+        renew: Renew,
+        sent_at: BootTime,
+    ) -> Self {
         Self {
             backend,
-            lease,
-            owner,
-            was_held: Cell::new(false),
+            clock,
+            renew,
+            lease: None,
+            leased_at: Cell::new(sent_at),
+            limit: MAX_VERDICT_WAIT,
+            cancellations: &[],
+            held_since: Cell::new(None),
             was_renewed: Cell::new(false),
         }
     }
 
-    pub(super) fn was_held(&self) -> bool {
-        self.was_held.get()
+    /// For a request under `lease`. Once the server has applied it, the lease belongs to `owner`.
+    pub(in crate::raw) fn of_holder(
+        backend: &'a Backend,
+        lease: &'a LeaseState,
+        owner: Owner,
+    ) -> Self {
+        let clock = &lease.context.clock;
+        let renew = Renew::new(lease.request.keys.clone(), owner, BRIEF_TTL);
+        Self {
+            lease: Some(lease),
+            ..Self::of_grant(backend, clock, renew, clock.now())
+        }
     }
 
-    /// Calls `send` with this hold. If the hold ends in a failover, which has used up `budget`, it
-    /// calls `send` once more with a new one.
+    /// Lets `cancellations` end the hold. Unless the call `has_timeout`, nothing else does.
+    ///
+    /// The timeout itself limits only the wait for other holders. If it ended this one, a replica
+    /// would make a free lock look busy.
+    pub(in crate::raw) fn in_call(
+        self,
+        has_timeout: bool,
+        cancellations: &'a [Arc<Signal>],
+    ) -> Self {
+        Self {
+            limit: if has_timeout {
+                self.limit
+            } else {
+                Duration::MAX
+            },
+            cancellations,
+            ..self
+        }
+    }
+
+    pub(in crate::raw) fn held_since(&self) -> Option<Instant> {
+        self.held_since.get()
+    }
+
+    /// Notes that the grant has waited behind another of its set, which was held `since` then.
+    pub(in crate::raw) fn inherit(&self, since: Option<Instant>) {
+        self.held_since.set(since.or(self.held_since.get()));
+    }
+
+    /// Ends the hold of a request that has succeeded, and returns when the lease was last set. A
+    /// grant is also renewed after a long hold, so that its caller gets the whole TTL.
+    pub(in crate::raw) fn finish(&self) -> Result<BootTime, Failure> {
+        let is_long = |since: Instant| is_long_hold(since.elapsed(), self.renew.ttl);
+        let has_aged = self.is_renewal_due() || self.held_since.get().is_some_and(is_long);
+        if self.was_renewed.get() || (self.lease.is_none() && has_aged) {
+            self.renew()?;
+        }
+        Ok(self.leased_at.get())
+    }
+
+    /// Makes a holder's request by calling `send` with this hold. If the hold ends in a failover,
+    /// which has used up `budget`, it calls `send` once more with a new one.
     pub(in crate::raw) fn send(
         &self,
         budget: Budget,
         send: impl Fn(Budget, &dyn Hold) -> Result<Ownership, Failure>,
     ) -> Result<Ownership, Failure> {
-        let result = match send(budget, self) {
-            Err(failure) if self.was_held.get() && failure.cause != Cause::Unreplicated => {
+        let mut result = match send(budget, self) {
+            Err(failure) if self.held_since().is_some() && failure.cause != Cause::Unreplicated => {
                 send(self.backend.budget(), self).map_err(|second| second.after(failure.delivery))
             }
             result => result,
         };
-        // A new primary may lack the renewals too, so the deadline can no longer be trusted.
-        if result.is_err() && self.was_renewed.get() {
-            self.lease.lose(LossReason::Expired);
+        if matches!(result, Ok(Ownership::Held)) {
+            result = self.finish().map(|_| Ownership::Held);
+        }
+        // Without that last renewal, the deadline can no longer be trusted.
+        if result.is_err()
+            && self.was_renewed.get()
+            && let Some(lease) = self.lease
+        {
+            lease.lose(LossReason::Expired);
         }
         result
+    }
+
+    /// Whether a third of the TTL has gone. A lease that its holder has lost stays lost.
+    fn is_renewal_due(&self) -> bool {
+        let ttl = self.renew.ttl;
+        match self.lease.map(LeaseState::remaining) {
+            Some(remaining) => !remaining.is_zero() && remaining <= ttl * 2 / 3,
+            None => self.clock.now().since(self.leased_at.get()) >= ttl / 3,
+        }
+    }
+
+    /// Renews the lease as a watchdog would.
+    fn renew(&self) -> Result<(), Failure> {
+        let mut renew = Renew {
+            withdrawn: Some(Arc::default()),
+            ..self.renew.clone()
+        };
+        let mut budget = self.backend.budget();
+        let mut extension = None;
+        if let Some(lease) = self.lease {
+            // A maximum hold time or an exit limits the renewal, and the lease limits its reply.
+            let (limited, secured) = lease.renewal(renew.ttl);
+            renew.ttl = limited.ttl;
+            extension = Some((lease, secured));
+            budget = self
+                .backend
+                .config
+                .timeouts
+                .budget_within(lease.remaining());
+        }
+        let sent_at = self.clock.now();
+        let reply = self.backend.store.renew(&renew, budget, &budget);
+        if reply.map_err(|it| it.with_delivery(Delivery::MaybeApplied))? == Ownership::NotHeld {
+            return Err(Failure::unreplicated_grant_is_gone().with_delivery(Delivery::MaybeApplied));
+        }
+        self.leased_at.set(sent_at);
+        // A reply that arrives after the deadline must not revive the lease.
+        if let Some((lease, extension)) = extension
+            && !lease.remaining().is_zero()
+        {
+            lease.apply(extension);
+        }
+        Ok(())
     }
 }
 
 impl Hold for HeldLease<'_> {
     fn time_left(&self, waited: Duration) -> Duration {
-        MAX_VERDICT_WAIT.time_left(waited)
+        self.limit.saturating_sub(waited)
+    }
+
+    fn cancellations(&self) -> &[Arc<Signal>] {
+        self.cancellations
     }
 
     /// A renewal that fails is no reason to stop waiting. The lease then merely ends earlier.
-    fn keep_alive(&self) -> Result<Duration, Failure> {
-        self.was_held.set(true);
-        let left = self.lease.remaining();
-        if left.is_zero() || left >= MIN_LEFT {
-            return Ok(INTERVAL);
-        }
-        let (renewal, extension) = self.lease.renewal(TTL);
-        let renew = Renew {
-            withdrawn: Some(Arc::default()),
-            ..Renew::new(renewal.keys, self.owner, renewal.ttl)
-        };
-        let budget = self.backend.config.timeouts.budget_within(left);
-        let reply = self.backend.store.renew(&renew, budget, &budget);
-        if matches!(reply, Ok(Ownership::Held)) && !self.lease.remaining().is_zero() {
-            self.lease.apply(extension);
+    fn keep_alive(&self) -> Duration {
+        self.held_since
+            .set(self.held_since.get().or(Some(Instant::now())));
+        if self.is_renewal_due() && self.renew().is_ok() {
             self.was_renewed.set(true);
         }
-        Ok(INTERVAL)
+        MAX_INTERVAL.min(self.renew.ttl / 6)
     }
 }

@@ -44,7 +44,7 @@ impl Inquiry {
         let cancellations = hold.cancellations().iter().map(|signal| &**signal);
         let signals: Vec<_> = cancellations.chain([&self.ended]).collect();
         loop {
-            let pause = hold.keep_alive()?;
+            let pause = hold.keep_alive();
             let left = hold.time_left(began_at.elapsed());
             if Signal::wait_for_any(&signals, Instant::now() + pause.min(left)) || left <= pause {
                 break;

@@ -22,7 +22,6 @@ use std::time::Instant;
 use super::blocked_claim::BlockedClaim;
 use super::call::Call;
 use super::cutoff::before_rollbacks;
-use super::held_grant::HeldGrant;
 use super::last_seen::Obstacle;
 use super::wait_state::{Setback, WaitState};
 use crate::backend::pipeline::Pipeline;
@@ -33,6 +32,7 @@ use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::protocol::{Acquire, AcquireReply, AcquireSpec, Busy, Grant, Owner, Renew};
 use crate::raw::client::ClientInner;
 use crate::raw::deadlock;
+use crate::raw::lease::HeldLease;
 use crate::raw::local_queue::{Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 use crate::timing::{MAX_BLOCK, MAX_OVERRUN};
@@ -157,7 +157,7 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
 
     /// Sends the acquire script once, unless a pipeline has. Returns when it was sent, its reply, and
     /// how that was held.
-    fn attempt(&mut self) -> (BootTime, AttemptResult<S>, HeldGrant<'a>) {
+    fn attempt(&mut self) -> (BootTime, AttemptResult<S>, HeldLease<'a>) {
         if let Some((sent_at, _)) = self.begun {
             let hold = self.hold(sent_at);
             if let Some(reply) = self.collect(&hold) {
@@ -194,12 +194,16 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
     }
 
     /// Returns how an attempt from `sent_at` waits if its grant is held.
-    fn hold(&self, sent_at: BootTime) -> HeldGrant<'a> {
+    fn hold(&self, sent_at: BootTime) -> HeldLease<'a> {
         let Acquire {
             keys, owner, ttl, ..
         } = &self.command;
         let renew = Renew::new(keys.clone(), *owner, *ttl);
-        HeldGrant::new(self.client, self.call, renew, sent_at)
+        let ClientInner {
+            backend, context, ..
+        } = self.client;
+        HeldLease::of_grant(backend, &context.clock, renew, sent_at)
+            .in_call(self.call.cutoff().is_some(), &self.call.cancellations)
     }
 
     /// Accepts a grant, unless its reply took most of the TTL.
