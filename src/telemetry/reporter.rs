@@ -51,6 +51,13 @@ impl Reporter {
             self.submit(move || log::warn!(target: "leasehold", "{message}"));
         }
     }
+
+    /// The CLI prints these warnings even without `--verbose`, and recognizes them by their field.
+    pub(crate) fn warn_about_replicas(&self, message: String) {
+        if Level::Warn <= max_level() {
+            self.submit(move || log::warn!(target: "leasehold", topic = "replicas"; "{message}"));
+        }
+    }
 }
 
 /// Runs application code. Its panic must not leak a lock, hide a loss or abort a drop.

@@ -57,7 +57,7 @@ fn namespace_is_a_literal_prefix_that_the_documented_acl_covers(
     let acl = portable_acl(acl).replace("billing", "app:prod");
     servers
         .node()
-        .query::<()>(&format!("{acl} +scan {permissions}"));
+        .query::<()>(&format!("{acl} +info +scan {permissions}"));
     cli.set("LEASEHOLD_URL", "");
     cli.set(
         variable,

@@ -29,6 +29,7 @@ mod outages;
 mod persistence;
 mod predecessor;
 mod reaper;
+mod replicas;
 mod run;
 mod signals;
 mod status;

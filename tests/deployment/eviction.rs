@@ -85,14 +85,18 @@ fn server_is_asked_once_for_the_life_of_a_connection(#[case] servers: impl Topol
     Ok(())
 }
 
+/// Without `INFO`, a client that waits for replicas has to count them, which is another question.
 #[rstest]
-#[case::allowed("+info")]
-#[case::forbidden("-info")]
-fn question_costs_one_round_trip_and_no_connection(#[case] rule: &str) -> TestResult {
+#[case::allowed("+info", |builder| builder)]
+#[case::forbidden("-info", |builder: ClientBuilder| builder.min_replicas(0))]
+fn question_costs_one_round_trip_and_no_connection(
+    #[case] rule: &str,
+    #[case] configure: fn(ClientBuilder) -> ClientBuilder,
+) -> TestResult {
     let redis = ProxiedServer::start();
     probe(&redis.server.client(), "job")?; // This loads the scripts.
     redis.query::<()>(&format!("ACL SETUSER default {rule}"));
-    let client = client_with_long_timeouts(redis.builder());
+    let client = client_with_long_timeouts(configure(redis.builder()));
     let _guard = client.mutex("job").lock()?;
     assert_eq!(redis.proxy.round_trips(), 2);
     assert_eq!(redis.proxy.connections_total(), 1);

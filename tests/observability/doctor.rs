@@ -329,6 +329,26 @@ fn reports_each_answer_if_one_sentinel_disagrees() -> TestResult {
     Ok(())
 }
 
+/// After Sentinel's failover, both servers are primaries for ten seconds, and a proxy may pick either.
+#[test]
+fn reports_sentinels_that_the_client_does_not_ask() -> TestResult {
+    const WATCHED: &str = "is watched by sentinels";
+    let server = Server::start()?;
+    let sentinels = [sentinel_of(&server)];
+    let client = client_with_long_timeouts(Client::builder().url(server.url()));
+    eventually("the sentinel has subscribed", || {
+        severity(&client, WATCHED) == Some(Unsafe)
+    });
+    assert_eq!(
+        severity(&client_reaching(&server, &sentinels), WATCHED),
+        None
+    );
+
+    server.query::<()>("ACL SETUSER default -pubsub");
+    assert_eq!(severity(&client, "PUBSUB"), None);
+    Ok(())
+}
+
 #[test]
 fn unknown_run_id_does_not_indicate_another_server() -> TestResult {
     let server = Server::start()?;
@@ -466,7 +486,7 @@ fn reports_missing_acl_permissions_without_the_password() {
     let client = client_with_long_timeouts(redis.builder_as("app", "s3cret"));
     for (denied, text, expected) in [
         ("pexpire", "no lock can be acquired", Unsafe),
-        ("info", "INFO", Advisory),
+        ("info", "INFO", Unsafe),
     ] {
         redis.query::<()>(&portable_acl(&format!(
             "ACL SETUSER app reset on >s3cret ~* &* +@all -{denied}"

@@ -106,7 +106,8 @@ impl NodeChecks<'_> {
         self.check_clock()?;
         self.check_vote();
         self.check_channels();
-        let Some(info) = self.query_if_allowed(&["INFO"])? else {
+        self.check_unasked_sentinels();
+        let Some(info) = self.query_info()? else {
             return Ok(());
         };
         self.check_identity(&info, &mut census.run_ids);
@@ -115,13 +116,13 @@ impl NodeChecks<'_> {
         census.replication_ids.insert(replication_id(&info));
         census.working_replicas.extend(working_replicas(&info));
         if self.backend.store.kind() == TopologyKind::Cluster {
-            self.check_replication(&info);
+            self.check_replication(&info)?;
             self.check_cluster(census)?;
         } else if is_cluster(&info) {
             let problem = "is a cluster node, and has only one shard's locks";
             self.suggest(Remedy::Cluster, problem, "connect with cluster()");
         } else {
-            self.check_replication(&info);
+            self.check_replication(&info)?;
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use redis::FromRedisValue;
+use redis::{FromRedisValue, InfoDict};
 
 use super::finding::{Finding, Severity};
 use crate::admin::query;
@@ -57,6 +57,21 @@ impl<'a> NodeChecks<'a> {
                 Ok(None)
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Reports a user who may not call `INFO`, and then returns `None`.
+    pub(super) fn query_info(&mut self) -> Result<Option<InfoDict>> {
+        match query(self.backend, self.node, &["INFO"]) {
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                self.report(
+                    Severity::Unsafe,
+                    "does not let this user call INFO, so eviction or a failover can go unnoticed",
+                    "grant +info, which the remaining checks need too",
+                );
+                Ok(None)
+            }
+            result => result.map(Some),
         }
     }
 

@@ -2,6 +2,8 @@
 
 use redis::InfoDict;
 
+use crate::backend::lists_replicas;
+
 /// A replica acknowledges every second, but stays listed for a minute after its host has died. This
 /// is the default of `min-replicas-max-lag`.
 const MAX_WORKING_LAG_SECS: u64 = 10;
@@ -29,8 +31,11 @@ pub(super) fn online_replicas(info: &InfoDict) -> impl Iterator<Item = OnlineRep
             lag_secs: field("lag=").and_then(|lag| lag.parse().ok()).unwrap_or(0),
         })
     };
+    let is_real = lists_replicas(info);
     let replicas = (0..).map_while(|index: u32| info.get::<String>(&format!("slave{index}")));
-    replicas.filter_map(parse_if_online)
+    replicas
+        .take_while(move |_| is_real)
+        .filter_map(parse_if_online)
 }
 
 /// Returns the address of each online replica that `min-replicas-to-write` counts.

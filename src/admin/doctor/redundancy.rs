@@ -8,8 +8,10 @@ use super::finding::{Finding, Severity};
 use super::node::NodeChecks;
 use super::online::working_replicas;
 use super::server::version;
-use crate::backend::{Backend, TopologyKind};
-use crate::error::Remedy;
+use crate::admin::query;
+use crate::backend::{Backend, TopologyKind, lists_replicas};
+use crate::error::{Remedy, Result};
+use crate::timing::MAX_REPLICA_LAG;
 
 /// The time from the agreement that a primary has failed until a lease is renewed on its successor.
 const ELECTION_AND_RENEWAL: Duration = Duration::from_secs(3);
@@ -35,12 +37,63 @@ pub(super) fn check_majority(backend: &Backend, primaries: usize) -> Option<Find
 }
 
 impl NodeChecks<'_> {
-    pub(super) fn check_replication(&mut self, info: &InfoDict) {
+    /// For ten seconds after their failover, both servers are primaries, and only they know which
+    /// of the two counts.
+    pub(super) fn check_unasked_sentinels(&mut self) {
+        if self.backend.store.kind() != TopologyKind::Standalone {
+            return;
+        }
+        let command = ["PUBSUB", "NUMSUB", "__sentinel__:hello"];
+        if let Ok((_, 1..)) = query::<(String, u64)>(self.backend, self.node, &command) {
+            self.suggest(
+                Remedy::AskSentinels,
+                "is watched by sentinels that this client does not ask, so their failover can \
+                 leave it with the old primary",
+                "connect with sentinel(), instead of to an address or a proxy",
+            );
+        }
+    }
+
+    /// Reports a server that does not list its replicas, and returns how many `WAIT` counts, if it can.
+    fn count_hidden_replicas(&mut self) -> Result<Option<u64>> {
+        let count = match self
+            .node
+            .count_replicas(MAX_REPLICA_LAG, self.backend.budget())
+        {
+            Ok(count) => count,
+            Err(failure) if failure.is_transient() => return Err(failure.error),
+            Err(_) => {
+                self.report(
+                    Severity::Unsafe,
+                    "neither lists its replicas nor lets this user call WAIT, so a failover can \
+                     lose the latest locks",
+                    "grant +wait, and connect directly or through a TCP proxy",
+                );
+                return Ok(None);
+            }
+        };
+        self.report(
+            Severity::Advisory,
+            &format!("does not list its replicas in INFO; WAIT counts {count}"),
+            "check that number, and that a failover demotes or stops the old primary",
+        );
+        Ok(Some(count.into()))
+    }
+
+    pub(super) fn check_replication(&mut self, info: &InfoDict) -> Result<()> {
         if info.get::<String>("role").as_deref() == Some("slave") {
             let remedy = "connect to the primary, or use sentinel()";
             self.suggest(Remedy::Sentinel, "is a replica", remedy);
         }
-        let has_replicas = info.get("connected_slaves").unwrap_or(0) > 0;
+        let mut working = working_replicas(info).len() as u64;
+        let mut has_replicas = info.get("connected_slaves").unwrap_or(0) > 0;
+        if !lists_replicas(info) {
+            let Some(count) = self.count_hidden_replicas()? else {
+                return Ok(());
+            };
+            working = count;
+            has_replicas = count > 0;
+        }
         let problem = "has replicas that may lack the latest locks after a failover";
         if self.backend.is_redlock() {
             if has_replicas {
@@ -48,7 +101,7 @@ impl NodeChecks<'_> {
                               another server, because Redlock nodes must have no replicas";
                 self.report(Severity::Unsafe, problem, remedy);
             }
-            return;
+            return Ok(());
         }
 
         // INFO includes this field only while `min-replicas-to-write` is in effect.
@@ -57,7 +110,6 @@ impl NodeChecks<'_> {
         } else {
             0
         };
-        let working = working_replicas(info).len() as u64;
         if exempts_scripts(version(info)) {
             self.check_replicas_for_locks(working, 0);
             self.check_replicas_for_transactions(working, required_by_server);
@@ -68,6 +120,7 @@ impl NodeChecks<'_> {
             let remedy = "remove min_replicas(0), so that the client waits for them";
             self.suggest(Remedy::AwaitReplicas, problem, remedy);
         }
+        Ok(())
     }
 
     /// Whichever server dies, the primary has one replica less, because a failover uses one up.

@@ -144,6 +144,10 @@ impl Connection {
         self.lineage.term
     }
 
+    pub(crate) fn opened_at(&self) -> BootTime {
+        self.opened_at
+    }
+
     /// Returns whether the server has `capability`, if that is known.
     pub(crate) fn has(&self, capability: Capability) -> Option<bool> {
         let now = self.endpoint.clock.now();

@@ -35,12 +35,14 @@ use crate::protocol::{AcquireReply, Cleanup, Command, Keys, Scope};
 #[must_use]
 pub(crate) struct Reply<T> {
     value: T,
-    /// When the operation began.
-    began_at: Instant,
+    /// That of the operation.
+    budget: Budget,
     /// The term in which the connection to the server was opened.
     term: Term,
     /// `None` unless a `WAIT` has followed the request.
     acks: Option<Result<Acks, Failure>>,
+    /// Whether a survey of the replicas has gone along.
+    has_survey: bool,
 }
 
 /// What the caller is going to rely on, once it has a reply.
@@ -104,10 +106,15 @@ impl<T> Reply<T> {
     ) -> Self {
         Self {
             value,
-            began_at: budget.began_at,
+            budget,
             term,
             acks,
+            has_survey: false,
         }
+    }
+
+    pub(super) fn with_survey(self, has_survey: bool) -> Self {
+        Self { has_survey, ..self }
     }
 
     /// Returns the value if it counts. `replicas` are those of the node that has replied, and `hold`
@@ -136,13 +143,20 @@ impl<T> Reply<T> {
         match self.notice_shortfall(operation, replicas) {
             Some(inquiry) if stakes.replicas == Scope::All => inquiry.await_verdict(hold)?,
             None if stakes.replicas == Scope::All => {
-                replicas.record_acknowledged(self.term, self.began_at)
+                replicas.record_acknowledged(self.term, self.budget.began_at)
             }
             _ => {}
         }
 
+        if stakes.replicas == Scope::Minimum
+            && self.has_survey
+            && let Some(keys) = stakes.written
+        {
+            replicas.check_renewal(self.term, keys, self.budget);
+        }
+
         if stakes.is_durable
-            && let Some(until) = primacy.suspect_until(self.began_at)
+            && let Some(until) = primacy.suspect_until(self.budget.began_at)
         {
             check()?;
             thread::sleep(until.saturating_duration_since(Instant::now()));
@@ -191,7 +205,7 @@ impl<T> Reply<T> {
             return;
         };
         if replicas.suffice(self.term, acks) {
-            return replicas.record_acknowledged(self.term, self.began_at);
+            return replicas.record_acknowledged(self.term, self.budget.began_at);
         }
         let outlook = replicas.outlook(self.term, cleanup.keys().clone(), acks.written_at);
         replicas.primacy.config.unsettled.add(cleanup, outlook);

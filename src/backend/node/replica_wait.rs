@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use redis::Value;
 
 use super::primacy::Primacy;
+use super::replicas::Warnings;
 use crate::backend::connection::Capability;
 use crate::backend::failure::{Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind};
@@ -36,6 +37,7 @@ impl Acks {
 /// confirming anything.
 pub(super) struct ReplicaWait {
     pub(super) primacy: Arc<Primacy>,
+    pub(super) warnings: Arc<Warnings>,
     /// The number to wait for.
     pub(super) wanted: u32,
     /// The number below which the request fails.
@@ -61,7 +63,7 @@ impl ReplicaWait {
         written_at: Instant,
         reply: Result<Value, Failure>,
     ) -> Result<Acks, Failure> {
-        let Primacy { endpoint, config } = &*self.primacy;
+        let endpoint = &self.primacy.endpoint;
         let is_optional = self.required == 0;
         let count = match reply {
             Ok(Value::Int(count)) => count.try_into().unwrap_or(0),
@@ -76,14 +78,14 @@ impl ReplicaWait {
             Err(failure) => return Err(failure.with_delivery(Delivery::MaybeApplied)),
         };
         let delay = written_at.elapsed();
-        if count >= self.wanted && endpoint.health.finds_replica_slow(delay) {
-            config.reporter.warn(format!(
-                "a slow replica of {} adds {delay:.0?} to every acquire and commit; repair it or \
-                 move it closer; min_replicas(0) saves that time, but a failover can then lose locks",
-                endpoint.address()
-            ));
+        if count >= self.wanted {
+            self.warnings.acknowledged(delay);
         }
         if count >= self.required {
+            // A wait for optional replicas is either brief or the prober's, which reports its own.
+            if !is_optional {
+                self.warnings.waited(delay);
+            }
             endpoint.health.record_replica_wait(delay);
             return Ok(Acks { count, written_at });
         }

@@ -12,6 +12,7 @@ use crate::backend::connection::{Endpoint, Term};
 use crate::backend::failure::{Cause, Failure};
 use crate::error::Delivery;
 use crate::protocol::{Command, Invocation, Lane};
+use crate::util::counter::Counted;
 
 /// Gives a request at most one more attempt, on another socket to the same node.
 #[derive(Default)]
@@ -66,8 +67,8 @@ pub(super) struct Request {
     pub(super) needs_eviction_check: bool,
     /// Whether the server delays the first reply on purpose, so that it says nothing about the link.
     pub(super) is_slow: bool,
-    /// Whether the first command is the question about the replicas.
-    pub(super) has_survey: bool,
+    /// Set if the first command is the question about the replicas.
+    pub(super) survey: Option<Counted>,
     resend: Resend,
 
     // The remaining fields describe the latest attempt.
@@ -97,7 +98,7 @@ impl Request {
             needs_ping: false,
             needs_eviction_check: false,
             is_slow: false,
-            has_survey: false,
+            survey: None,
             resend: Resend::default(),
             since: Instant::now(),
             term: Term::default(),

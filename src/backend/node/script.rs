@@ -1,5 +1,7 @@
 //! Takes a script from its request to the result of its command.
 
+use std::sync::Arc;
+
 use redis::Value;
 
 use super::confirmation::Reply;
@@ -14,11 +16,16 @@ use crate::error::{Delivery, Error, ErrorKind, KeyProblem};
 use crate::protocol::{Command, Scope};
 
 /// Returns the request for `command`. If a survey of the `replicas` is due, it goes along.
-pub(super) fn request(command: &impl Command, replicas: &Replicas, budget: Budget) -> Request {
+pub(super) fn request(command: &impl Command, replicas: &Arc<Replicas>, budget: Budget) -> Request {
     let mut request = Request::script(command, budget);
-    if command.replication().scope() == Scope::All && replicas.take_survey() {
+    request.survey = match command.replication().scope() {
+        Scope::All => replicas.take_survey(),
+        // Elsewhere, a renewal asks the sentinels or is redirected.
+        Scope::Minimum if replicas.has_one_address() => replicas.take_survey(),
+        _ => None,
+    };
+    if request.survey.is_some() {
         request.commands.add_command(question());
-        request.has_survey = true;
     }
     request
 }
@@ -85,23 +92,20 @@ pub(super) fn conclude<C: Command>(
 ) -> Result<Reply<C::Reply>, Failure> {
     let endpoint = &replicas.primacy.endpoint;
     let reply = request.replies.pop().expect("the request has finished");
-    if request.has_survey
-        && let Some(answer) = request.replies.first()
-    {
+    let has_survey = request.survey.is_some();
+    if has_survey && let Some(answer) = request.replies.first() {
         match answer {
-            // An error reply, such as that of a busy server, says nothing about the question.
-            Err(failure) if !matches!(failure.cause, Cause::Disconnected | Cause::TimedOut) => {}
+            // The error reply of a busy server says nothing about the question.
+            Err(failure)
+                if failure.is_transient()
+                    && !matches!(failure.cause, Cause::Disconnected | Cause::TimedOut) => {}
             answer => replicas.record_answer(request.term, answer.as_ref().ok()),
         }
     }
     let result = parse_reply(endpoint, command, reply);
     let value = resolve_retry(endpoint, command, request.earlier_delivery(), result)?;
-    Ok(Reply::new(
-        value,
-        request.term,
-        request.acks,
-        request.budget,
-    ))
+    let reply = Reply::new(value, request.term, request.acks, request.budget);
+    Ok(reply.with_survey(has_survey))
 }
 
 /// Converts `reply` to the command's type, and adds the command's keys to an error about them.

@@ -2,7 +2,7 @@
 
 use redis::InfoDict;
 
-use super::optional::query_if_allowed;
+use super::optional::{Answer, query_if_allowed};
 use super::pool::{Pool, Pooled};
 use crate::backend::budget::Budget;
 use crate::backend::connection::Capability;
@@ -17,9 +17,12 @@ const MANY_CLIENTS: u64 = 5000;
 pub(super) fn query(pool: &Pool, pooled: &mut Pooled, budget: Budget) -> Result<InfoDict, Failure> {
     // Before Redis 7, `INFO` accepts only one section, so this asks for the default ones. Whatever
     // becomes of the question, the caller's own request has not been sent.
-    let info = query_if_allowed(pool, pooled, &redis::cmd("INFO"), budget)
+    let answer = query_if_allowed(pool, pooled, &redis::cmd("INFO"), budget)
         .map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
-    let info = info.and_then(|info| redis::from_redis_value(info).ok());
+    let info = match answer {
+        Answer::Reply(info) => redis::from_redis_value(info).ok(),
+        Answer::Forbidden | Answer::Unsupported => None,
+    };
     let connection = pooled.managed.connection()?;
     connection.record(Capability::Info, info.is_some());
     let info = info.unwrap_or_else(|| InfoDict::new(""));

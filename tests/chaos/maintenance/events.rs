@@ -7,17 +7,22 @@ use test_support::prelude::*;
 
 use super::runbook;
 use super::servers::{Machine, Servers, Topology};
-use super::traffic::Traffic;
+use super::traffic::{MAX_PAUSE, Traffic};
 
 /// Outlasts the pause that a bad replica causes.
 const FAULT_DURATION: Duration = secs(5);
 /// Longer than the `WAIT` behind a write, but short enough for a replica that is awaited.
 const LAG: Duration = ms(400);
+/// How long a slow query keeps a replica busy.
+const STALL: Duration = ms(1500);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Event {
     PlannedFailover,
     RollingUpgrade,
+    /// The address moves this many seconds after the promotion, and the old primary stays writable.
+    SwitchAfter(u64),
+    ReplicaIsBusy,
     ReplicaDies,
     ReplicaFreezes,
     ReplicaLags,
@@ -27,7 +32,10 @@ pub(super) enum Event {
 
 impl Event {
     pub(super) fn fails_over(self) -> bool {
-        matches!(self, Event::PlannedFailover | Event::RollingUpgrade)
+        matches!(
+            self,
+            Event::PlannedFailover | Event::RollingUpgrade | Event::SwitchAfter(_)
+        )
     }
 
     pub(super) fn apply(self, servers: &Servers, traffic: &Traffic) {
@@ -39,6 +47,15 @@ impl Event {
         match self {
             Event::PlannedFailover => runbook::fail_over(servers),
             Event::RollingUpgrade => runbook::upgrade(servers),
+            Event::SwitchAfter(seconds) => switch_after(secs(seconds), servers, traffic),
+            Event::ReplicaIsBusy => {
+                for _ in 0..2 {
+                    replica.server.pause().unwrap();
+                    thread::sleep(STALL);
+                    replica.server.resume().unwrap();
+                    roughly_within(2 * MAX_PAUSE, || traffic.wait_for_progress());
+                }
+            }
             Event::ReplicaDies => {
                 replica.server.kill().unwrap();
                 endure();
@@ -66,6 +83,20 @@ impl Event {
     }
 }
 
+fn switch_after(delay: Duration, servers: &Servers, traffic: &Traffic) {
+    // What is written between the end of a hold and a later switch is lost, which is a documented
+    // limit. The users therefore only keep their locks until then.
+    let idle = (delay > secs(2)).then(|| traffic.gate.write());
+    servers.promote_and_switch_after(delay);
+    if idle.is_some() {
+        thread::sleep(secs(2));
+    }
+    drop(idle);
+    traffic.wait_for_progress();
+    servers.demote();
+    servers.find_new_primary();
+}
+
 fn while_listed_twice(servers: &Servers, replica: &Machine, endure: impl FnOnce()) {
     let count = servers.replicas().len();
     let Machine { server, .. } = replica;
@@ -87,7 +118,7 @@ fn while_listed_twice(servers: &Servers, replica: &Machine, endure: impl FnOnce(
             endure();
         }
         // The primary has yet to notice that the replica's previous connection is dead.
-        Topology::OneAddress => {
+        Topology::OneAddress(_) => {
             let primary = servers.primary();
             let mut commands = redis::pipe();
             commands.cmd("REPLCONF");

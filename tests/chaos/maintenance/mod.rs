@@ -29,7 +29,9 @@ use self::user::shared_list;
 fn assert_unharmed(topology: Topology, replicas: usize, events: &[Event]) {
     let servers = Servers::start(topology, replicas);
     let spec = servers.spec();
-    let records = Traffic::during(&servers, |traffic| {
+    // The guide says to raise the TTL where a failover takes that long.
+    let ttl = events.contains(&SwitchAfter(30)).then_some(secs(120));
+    let records = Traffic::during(&servers, ttl, |traffic| {
         for event in events {
             event.apply(&servers, traffic);
         }
@@ -42,7 +44,7 @@ fn assert_unharmed(topology: Topology, replicas: usize, events: &[Event]) {
 
 /// Runs `events` on every topology, with one replica and with two. The runs mostly wait.
 fn assert_unharmed_everywhere(events: &[Event]) {
-    let deployments = [Sentinel, Cluster, OneAddress].map(|it| [(it, 1), (it, 2)]);
+    let deployments = [Sentinel, Cluster, OneAddress(Info::Listed)].map(|it| [(it, 1), (it, 2)]);
     for_each(deployments.concat(), |(topology, replicas)| {
         assert_unharmed(topology, replicas, events);
     });
@@ -51,10 +53,11 @@ fn assert_unharmed_everywhere(events: &[Event]) {
 #[rstest]
 #[ignore = "long level"]
 fn event_harms_nobody(
-    #[values(Sentinel, Cluster, OneAddress)] topology: Topology,
+    #[values(Sentinel, Cluster, OneAddress(Info::Listed))] topology: Topology,
     #[values(
         PlannedFailover,
         RollingUpgrade,
+        ReplicaIsBusy,
         ReplicaDies,
         ReplicaFreezes,
         ReplicaLags,
@@ -64,6 +67,21 @@ fn event_harms_nobody(
     event: Event,
 ) {
     assert_unharmed(topology, 2, &[event]);
+}
+
+#[rstest]
+#[ignore = "long level"]
+fn event_harms_nobody_without_a_list_of_replicas(
+    #[values(Info::Hidden, Info::Placeholder, Info::Denied)] info: Info,
+    #[values(PlannedFailover, RollingUpgrade)] event: Event,
+) {
+    assert_unharmed(OneAddress(info), 2, &[event]);
+}
+
+#[rstest]
+#[ignore = "long level"]
+fn old_primary_that_stays_writable_harms_nobody(#[values(1, 5, 30)] delay: u64) {
+    assert_unharmed(OneAddress(Info::Listed), 1, &[SwitchAfter(delay)]);
 }
 
 #[test]

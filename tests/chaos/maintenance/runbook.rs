@@ -34,7 +34,9 @@ pub(super) fn fail_over(servers: &Servers) {
 pub(super) fn upgrade(servers: &Servers) {
     run(servers, block_with("upgrade \"$PRIMARY\""));
     if servers.topology == Topology::Sentinel {
-        servers.voters.iter().for_each(Machine::restart);
+        for sentinel in &servers.voters {
+            sentinel.restart(servers.downtime);
+        }
     }
 }
 
@@ -68,7 +70,7 @@ fn run(servers: &Servers, script: &str) {
     let fail_over = match servers.topology {
         Topology::Sentinel => block_with("SENTINEL FAILOVER"),
         Topology::Cluster => block_with("CLUSTER FAILOVER"),
-        Topology::OneAddress => PROVIDER,
+        Topology::OneAddress(_) => PROVIDER,
     };
     let url = |machine: &Machine| machine.server.url();
     let replicas: Vec<_> = servers.replicas().into_iter().map(url).collect();
@@ -99,7 +101,7 @@ fn run(servers: &Servers, script: &str) {
             Err(RecvTimeoutError::Timeout) => panic!("the script is stuck"),
         };
         if let Some(url) = line.strip_prefix("upgrade ") {
-            servers.at(url).restart();
+            servers.at(url).restart(servers.downtime);
         } else if line == "switch" {
             servers.switch_address();
         } else {
@@ -139,4 +141,27 @@ fn replica_with_a_link_is_not_in_sync_until_it_has_the_latest_write() {
     primary.query::<()>("SET latest 1");
     wait_for_sync();
     assert!(exists(&mut replica.connection(), "latest"));
+}
+
+#[test]
+#[ignore = "needs a quiet machine"]
+fn serial_upgrade_with_quick_restarts_stands_still_for_at_most_six_seconds() -> TestResult {
+    let mut servers = Servers::start(Topology::Sentinel, 1);
+    servers.downtime = secs(2);
+    let mutex = builder_from_spec(&servers.spec()).build()?.mutex("job");
+    mutex.lock()?.unlock()?;
+    let mut pauses = Vec::new();
+    thread::scope(|scope| -> TestResult {
+        let upgrade = scope.spawn(|| upgrade(&servers));
+        while !upgrade.is_finished() {
+            let (elapsed, result) = timed(|| mutex.lock()?.unlock());
+            result?;
+            pauses.extend((elapsed > ms(100)).then_some(elapsed));
+            thread::sleep(ms(5));
+        }
+        Ok(())
+    })?;
+    println!("pauses {pauses:?}");
+    assert!(pauses.iter().sum::<Duration>() <= secs(6));
+    Ok(())
 }

@@ -1,8 +1,8 @@
 //! Servers with stock settings, which keep their data and their role across a restart.
 
 use std::collections::HashMap;
-use std::fs;
 use std::path::PathBuf;
+use std::{fs, ptr};
 
 use parking_lot::Mutex;
 use test_support::prelude::*;
@@ -23,7 +23,7 @@ pub(super) enum Topology {
     Sentinel,
     Cluster,
     /// As with hosted Redis.
-    OneAddress,
+    OneAddress(Info),
 }
 
 /// A server or a sentinel.
@@ -73,11 +73,11 @@ impl Machine {
     }
 
     /// Restarts the server as a package manager does.
-    pub(super) fn restart(&self) {
+    pub(super) fn restart(&self, downtime: Duration) {
         self.save_config();
         // The server closes the connection instead of replying.
         let _ = try_query::<()>(&mut self.server.connection(), "SHUTDOWN SAVE");
-        thread::sleep(DOWNTIME);
+        thread::sleep(downtime);
         self.server.restart().unwrap();
     }
 
@@ -129,6 +129,8 @@ impl Machine {
 
 pub(super) struct Servers {
     pub(super) topology: Topology,
+    /// How long a restart takes.
+    pub(super) downtime: Duration,
     /// A primary and its replicas.
     shard: Vec<Machine>,
     /// The index of the primary.
@@ -136,6 +138,8 @@ pub(super) struct Servers {
     /// The sentinels, or the primaries of the other two shards.
     pub(super) voters: Vec<Machine>,
     address: Option<Forwarder>,
+    /// The address leads to the shard's servers through these.
+    fronts: Vec<Proxy>,
     /// Locked while the address leads to a primary whose replica has been promoted.
     pub(super) switch: Mutex<()>,
 }
@@ -163,13 +167,21 @@ impl Servers {
         if topology == Topology::Sentinel {
             voters.extend((0..3).map(|_| Machine::sentinel(&primary.server)));
         }
-        let address = (topology == Topology::OneAddress).then(|| Forwarder::to(&primary.server));
+        let mut fronts = Vec::new();
+        if let Topology::OneAddress(info) = topology {
+            fronts.extend(shard.iter().map(|machine| Proxy::to(&machine.server)));
+            fronts.iter().for_each(|front| front.show(info));
+        }
+        let to_primary = |front: &Proxy| Forwarder::to_port(front.port(), Duration::ZERO);
+        let address = fronts.first().map(to_primary);
         let this = Self {
             topology,
+            downtime: DOWNTIME,
             shard,
             primary: AtomicUsize::new(0),
             voters,
             address,
+            fronts,
             switch: Mutex::default(),
         };
         this.wait_until_announced(replicas);
@@ -224,19 +236,28 @@ impl Servers {
 
     /// Promotes the first replica as a provider does, which takes no care of the latest writes.
     pub(super) fn switch_address(&self) {
-        let successor = self.replicas()[0];
-        let switch = self.switch.lock();
-        successor.server.query::<()>("REPLICAOF NO ONE");
-        thread::sleep(SWITCH_DELAY);
-        self.address.as_ref().unwrap().switch_to(&successor.server);
-        drop(switch);
+        self.promote_and_switch_after(SWITCH_DELAY);
         // Open connections still lead to the old primary.
         thread::sleep(SWITCH_DELAY);
-        for machine in &self.shard {
-            if machine.server.port() != successor.server.port() {
-                machine.follow(successor);
-            }
-        }
+        self.demote();
+    }
+
+    /// Leaves the old primary writable.
+    pub(super) fn promote_and_switch_after(&self, delay: Duration) {
+        let successor = self.replicas()[0];
+        let index = self.shard.iter().position(|it| ptr::eq(it, successor));
+        let front = &self.fronts[index.unwrap()];
+        let _switch = self.switch.lock();
+        successor.server.query::<()>("REPLICAOF NO ONE");
+        thread::sleep(delay);
+        self.address.as_ref().unwrap().switch_to_port(front.port());
+    }
+
+    /// Makes the other servers follow the promoted replica.
+    pub(super) fn demote(&self) {
+        let successor = self.replicas()[0];
+        let others = self.shard.iter().filter(|it| !ptr::eq(*it, successor));
+        others.for_each(|machine| machine.follow(successor));
     }
 
     /// Waits until the servers would agree to replace the primary.

@@ -1,6 +1,6 @@
 //! Runs every workload at once, each with a thread and a client of its own.
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use test_support::prelude::*;
 
 use super::records::Records;
@@ -8,7 +8,7 @@ use super::servers::Servers;
 use super::user::{User, Workload};
 
 /// The longest pause between the calls of one user.
-const MAX_PAUSE_MS: u64 = 400;
+pub(super) const MAX_PAUSE: Duration = ms(400);
 
 const WORKLOADS: [Workload; 16] = [
     Workload::Contend(LockType::Mutex, "mutex"),
@@ -33,11 +33,17 @@ const WORKLOADS: [Workload; 16] = [
 pub(super) struct Traffic {
     /// How many calls each user has finished.
     calls: [AtomicUsize; WORKLOADS.len()],
+    /// Users make no call while this is locked for writing.
+    pub(super) gate: RwLock<()>,
 }
 
 impl Traffic {
-    /// Makes calls before, during and after `scenario`.
-    pub(super) fn during(servers: &Servers, scenario: impl FnOnce(&Traffic) + Send) -> Records {
+    /// Makes calls before, during and after `scenario`. Without a `ttl`, clients use their default.
+    pub(super) fn during(
+        servers: &Servers,
+        ttl: Option<Duration>,
+        scenario: impl FnOnce(&Traffic) + Send,
+    ) -> Records {
         let spec = &servers.spec();
         let traffic = Traffic::default();
         let records = Mutex::new(Records::default());
@@ -48,15 +54,17 @@ impl Traffic {
                 traffic.wait_for_progress();
             });
             for_each(WORKLOADS.into_iter().enumerate(), |(id, workload)| {
-                let mut user = User::new(spec, id);
+                let mut user = User::new(spec, id, ttl);
                 while !scenario.is_finished() {
+                    let gate = traffic.gate.read();
                     // A process that never saw the promoted replica cannot know that it is missing.
                     let switch =
                         matches!(workload, Workload::Process).then(|| servers.switch.lock());
                     user.call(workload, spec);
                     drop(switch);
+                    drop(gate);
                     traffic.calls[id].fetch_add(1, Ordering::SeqCst);
-                    thread::sleep(ms(fastrand::u64(..MAX_PAUSE_MS)));
+                    thread::sleep(MAX_PAUSE.mul_f64(fastrand::f64()));
                 }
                 let own = user.finish();
                 records.lock().append(own);

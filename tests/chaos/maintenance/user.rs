@@ -48,9 +48,13 @@ pub(super) struct User {
 }
 
 impl User {
-    pub(super) fn new(spec: &str, id: usize) -> Self {
+    pub(super) fn new(spec: &str, id: usize, ttl: Option<Duration>) -> Self {
+        let mut builder = builder_from_spec(spec);
+        if let Some(ttl) = ttl {
+            builder = builder.ttl(ttl);
+        }
         Self {
-            client: builder_from_spec(spec).build().unwrap(),
+            client: builder.build().unwrap(),
             id,
             invoked: now(),
             long_holds: VecDeque::new(),
@@ -216,7 +220,7 @@ impl User {
 /// Ends with a release that the next process depends on, and without a `flush`.
 fn call_once() -> TestResult {
     let args = child_args();
-    let mut user = User::new(&args[0], args[1].parse()?);
+    let mut user = User::new(&args[0], args[1].parse()?, None);
     if fastrand::bool() {
         let first = [Workload::Free, Workload::Commit, Workload::Job];
         user.call(fastrand::choice(first).unwrap(), &args[0]);

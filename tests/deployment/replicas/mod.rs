@@ -3,11 +3,13 @@
 mod bad_replicas;
 mod counting;
 mod failovers;
+mod hosted;
 mod recovery;
 mod releases;
 mod rules;
 mod shard;
 mod stand_ins;
+mod switch;
 mod table;
 mod traffic;
 mod verdicts;

@@ -1,6 +1,7 @@
 //! A primary and its replicas, whose failover happens exactly when a test asks for it.
 
 use std::collections::HashMap;
+use std::net::TcpStream;
 
 use test_support::prelude::*;
 
@@ -29,11 +30,19 @@ pub(super) struct Shard {
     /// What the primary sends to each replica passes through its link.
     pub(super) links: Vec<Forwarder>,
     directory: Directory,
+    info: Info,
 }
 
 impl Shard {
     pub(super) fn start(discovery: Discovery) -> Self {
         Self::with_replicas(discovery, 1)
+    }
+
+    /// Starts a shard behind one address, whose servers answer `INFO` as `info` says.
+    pub(super) fn hosted(info: Info, replicas: usize) -> Self {
+        let shard = Self::with_replicas(Discovery::OneAddress, replicas);
+        shard.nodes().for_each(|node| node.proxy.show(info));
+        Self { info, ..shard }
     }
 
     pub(super) fn with_replicas(discovery: Discovery, count: usize) -> Self {
@@ -69,6 +78,7 @@ impl Shard {
             replicas,
             links,
             directory,
+            info: Info::Listed,
         }
     }
 
@@ -85,6 +95,13 @@ impl Shard {
             panic!("there is no sentinel");
         };
         sentinel
+    }
+
+    pub(super) fn address(&self) -> &Forwarder {
+        let Directory::Address(address) = &self.directory else {
+            panic!("there is no single address");
+        };
+        address
     }
 
     /// Returns the replica that a failover promotes.
@@ -141,9 +158,15 @@ impl Shard {
 
     /// Promotes the successor, and tells whoever asks. Only in a cluster does the old primary learn
     /// of that. Elsewhere, it keeps accepting writes.
+    ///
+    /// One that lists no replicas is demoted, because nothing else tells it from its successor.
     pub(super) fn fail_over(&self) {
         self.promote();
         self.announce();
+        let is_running = || TcpStream::connect(("127.0.0.1", self.primary.server.port())).is_ok();
+        if self.info != Info::Listed && is_running() {
+            self.demote();
+        }
     }
 
     /// The first half of a failover. A cluster announces the promotion by itself.
@@ -188,9 +211,9 @@ impl Shard {
     }
 }
 
-/// Whether this `WAIT` asks for any replica, rather than whether the command is allowed.
+/// Whether this `WAIT` is for a write. Others ask whether the command is allowed, or count replicas.
 pub(super) fn is_wait(request: &Request) -> bool {
-    request.name() == "WAIT" && request.args[1] != b"0"
+    request.name() == "WAIT" && request.args[1] != b"0" && request.args[1] != b"100"
 }
 
 /// Returns a client that bypasses the proxy of `node`, and waits for no replica.

@@ -9,15 +9,19 @@
 //! replica disconnects at once, so the `survey` of the primary misses it during the very second that
 //! matters. The sentinels and the slot map still announce that one, but can omit others, such as a
 //! new replica. Behind one address, nothing is announced, and the tally remembers an earlier survey.
+//! `switch` notices when that address moves.
 //!
 //! A brief `WAIT` follows the write. If too few replicas acknowledge, that is a *shortfall*, and the
 //! reply is held until an `inquiry` of the `prober` has found out whether a replica is at fault or
 //! has been promoted.
 
 mod inquiry;
+mod listing;
 mod prober;
 mod survey;
+mod switch;
 mod tally;
+mod warnings;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,10 +29,12 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 pub(super) use self::inquiry::Inquiry;
+use self::listing::Listing;
+pub(crate) use self::listing::lists_replicas;
 use self::prober::Prober;
-use self::survey::Listing;
-pub(super) use self::survey::question;
+pub(super) use self::survey::{count, question};
 use self::tally::Tally;
+pub(super) use self::warnings::Warnings;
 use super::direct;
 use super::pool::Pool;
 use super::primacy::Primacy;
@@ -40,6 +46,8 @@ use crate::backend::failure::Failure;
 use crate::backend::unsettled::Outlook;
 use crate::protocol::{Keys, Scope, Source};
 use crate::timing::MAX_REPLICA_LAG;
+use crate::util::clock::BootTime;
+use crate::util::counter::Counter;
 
 /// How long a `WAIT` for optional replicas blocks its connection. It is brief for the sake of the
 /// requests behind it, and a slower replica gets the rest of its time from the prober.
@@ -54,6 +62,9 @@ pub(crate) struct Replicas {
     /// The prober's connection.
     pool: Pool,
     prober: Prober,
+    warnings: Arc<Warnings>,
+    /// The scripts that are taking a survey along.
+    surveys: Counter,
     announced: Mutex<Announcement>,
     /// Read it through [`Self::state`].
     state: Mutex<State>,
@@ -75,9 +86,19 @@ struct State {
     tally: Tally,
     /// `None` before the first survey.
     listing: Option<Listing>,
-    surveyed_at: Option<Instant>,
+    /// When the latest survey was answered, and the endpoint's count of invalidations at that time.
+    /// `None` if the next question has to go by itself.
+    surveyed: Option<(Instant, u64)>,
+    /// When hidden replicas were first counted, or when a count last missed none of them.
+    complete_at: Option<BootTime>,
     /// Every replica has the writes that the primary had confirmed before then.
     acknowledged_until: Option<Instant>,
+}
+
+impl State {
+    fn online(&self) -> u32 {
+        self.listing.as_ref().map_or(0, |listing| listing.online)
+    }
 }
 
 /// The result of [`Replicas::time`].
@@ -95,6 +116,7 @@ pub(crate) enum ReplicaTiming {
 impl Replicas {
     /// `pool` must have one connection.
     pub(super) fn new(pool: Pool) -> Arc<Self> {
+        let warnings = Warnings::new(pool.endpoint().clone(), pool.config.reporter.clone());
         Arc::new(Self {
             primacy: Arc::new(Primacy {
                 endpoint: pool.endpoint().clone(),
@@ -102,6 +124,8 @@ impl Replicas {
             }),
             pool,
             prober: Prober::new(),
+            warnings: Arc::new(warnings),
+            surveys: Counter::default(),
             announced: Mutex::default(),
             state: Mutex::default(),
         })
@@ -121,7 +145,7 @@ impl Replicas {
             };
             // Nothing announces the old primary as a future replica, but it must be probed for too.
             // It may be in sync for only a moment before it is promoted, which a survey would miss.
-            if self.pool.config.authority.is_none() {
+            if self.has_one_address() {
                 state.tally.raise(known, Instant::now());
             }
         }
@@ -142,6 +166,9 @@ impl Replicas {
         let announced = *self.announced.lock();
         let mut state = self.state(term)?;
         let online = state.listing.as_ref()?.online;
+        if self.lacks_count_in(&state) {
+            return None;
+        }
         state
             .tally
             .on_listed(online.max(announced.count), Instant::now());
@@ -235,6 +262,7 @@ impl Replicas {
         }
         (wanted > 0).then(|| ReplicaWait {
             primacy: self.primacy.clone(),
+            warnings: self.warnings.clone(),
             wanted,
             required,
             duration,
@@ -295,6 +323,7 @@ impl Replicas {
         request.commands.cmd("EVAL").arg(PROBE).arg(1).arg(key);
         let wait = ReplicaWait {
             primacy: self.primacy.clone(),
+            warnings: self.warnings.clone(),
             wanted: count,
             required: 0,
             duration,

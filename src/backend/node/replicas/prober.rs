@@ -8,30 +8,31 @@
 //!    writes in order, so if all of them acknowledge it, they have the callers' writes too.
 //! 2. Otherwise, it waits until a failover would be known. If there has been none, and the primary
 //!    still answers, the replies count. The replicas that have not caught up by then are left behind.
+//!    If all of them catch up sooner, none has been promoted, and the wait ends.
 //!
 //! Only step 2 lowers the number of replicas to expect. A caller's own `WAIT` may be too brief to
 //! prove anything, and the caller may give up before the inquiry has ended.
 //!
 //! Between inquiries, the thread keeps probing for the replicas that it has left behind. Each `WAIT`
 //! ends as soon as one more acknowledges, which matters because an operator who has restarted a
-//! replica may promote it the moment that it has caught up.
+//! replica may promote it the moment that it has caught up. It also makes the surveys that cannot go
+//! along with a request.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::Replicas;
 use super::inquiry::Inquiry;
-use crate::backend::budget::Budget;
+use super::{OPTIONAL_WAIT, Replicas};
 use crate::backend::connection::{Capability, Connection, Term};
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::pool::Pooled;
 use crate::error::{Delivery, Error};
 use crate::protocol::Keys;
 use crate::timing::{FAILOVER_DELAY, MAX_REPLICA_LAG};
-use crate::util::counter::Counter;
 use crate::util::signal::Signal;
 use crate::util::worker::{Inbox, Worker, recv_parked};
 
@@ -42,8 +43,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Prober {
-    /// Each message says that there is a new inquiry.
+    /// Each message says that there is a new inquiry, or that a survey is due.
     worker: Worker<()>,
+    is_survey_due: AtomicBool,
     /// The inquiries that have no verdict and the latest that has one, oldest first.
     inquiries: Mutex<Vec<Arc<Inquiry>>>,
 }
@@ -52,6 +54,7 @@ impl Prober {
     pub(super) fn new() -> Self {
         Self {
             worker: Worker::new("leasehold-sync").with_capacity(1),
+            is_survey_due: AtomicBool::new(false),
             inquiries: Mutex::default(),
         }
     }
@@ -104,16 +107,26 @@ impl Replicas {
         inquiries.push(inquiry.clone());
         drop(inquiries);
 
-        let worker = &self.prober.worker;
-        let _ = worker.sender().try_send(());
-        let replicas = Arc::downgrade(self);
-        if let Err(error) = worker.start(move |inbox| run(&replicas, &inbox))
+        if let Err(error) = self.wake_prober()
             && inquiry.begin()
         {
             self.prober
                 .end(&inquiry, Err(Failure::maybe_applied(error)));
         }
         inquiry
+    }
+
+    /// If there is no thread for that, the next request asks again.
+    pub(super) fn request_survey(self: &Arc<Self>) {
+        self.prober.is_survey_due.store(true, Ordering::SeqCst);
+        let _ = self.wake_prober();
+    }
+
+    fn wake_prober(self: &Arc<Self>) -> Result<(), Error> {
+        let worker = &self.prober.worker;
+        let _ = worker.sender().try_send(());
+        let replicas = Arc::downgrade(self);
+        worker.start(move |inbox| run(&replicas, &inbox))
     }
 
     fn judge(&self, inquiry: &Inquiry) -> Result<(), Failure> {
@@ -123,8 +136,13 @@ impl Replicas {
             return Ok(());
         }
         let connection = pooled.managed.connection()?;
+        self.check_anchor(connection)?;
         let probed_at = Instant::now();
         let acknowledged = self.probe_for(connection, inquiry, expected, MAX_REPLICA_LAG)?;
+        // If the probe is quick, the time since the write has gone into something else.
+        if probed_at.elapsed() >= OPTIONAL_WAIT + self.pool.endpoint().health.latency() {
+            self.warnings.waited(inquiry.written_at.elapsed());
+        }
         if acknowledged >= expected {
             return Ok(());
         }
@@ -143,11 +161,7 @@ impl Replicas {
         }
         state.tally.lower(acknowledged, Instant::now());
         drop(state);
-        self.pool.config.reporter.warn(format!(
-            "only {acknowledged} of {expected} replicas of {} acknowledge writes; \
-             continuing without the others until they catch up",
-            inquiry.address
-        ));
+        self.warnings.left_behind(acknowledged, expected);
         // The tally needs to know whether those are still connected. A replica that shuts down stays
         // connected while it saves, so an earlier answer would not do.
         let _ = self.ask_again(connection, self.pool.config.timeouts.budget());
@@ -160,9 +174,9 @@ impl Replicas {
         self.primacy.check(term)?;
         let mut pooled = self.pool.checkout(budget)?;
         self.pool.connect_verified(&mut pooled, budget)?;
-        self.ask_primary(&self.pool, &mut pooled, budget)?;
+        self.complete_survey(&mut pooled, budget)?;
         // Behind one address, a new connection may lead to a new primary, whose replicas prove nothing.
-        if self.take_survey() || self.pool.config.authority.is_none() {
+        if self.has_one_address() || self.is_survey_due(term) {
             self.ask_again(pooled.managed.connection()?, budget)?;
         }
         self.primacy.check(term)?;
@@ -196,8 +210,8 @@ impl Replicas {
     /// 3. A probe at the end would miss it again. It would be left behind, and writes would count
     ///    without it until the failover is announced.
     ///
-    /// It does not end early if all have acknowledged, because a replica that has just returned
-    /// could be answering for one that has been promoted.
+    /// It ends early only once every known replica has acknowledged. If that were only the
+    /// `expected` ones, a replica that has just returned could be answering for a promoted one.
     fn rule_out_failover(
         &self,
         connection: &mut Connection,
@@ -224,19 +238,17 @@ impl Replicas {
             } else {
                 pause = pause.min(until.saturating_duration_since(now));
             }
-            caught_up = caught_up.max(self.probe_for(connection, inquiry, expected, pause)?);
+            let acknowledged = self.probe_for(connection, inquiry, expected, pause)?;
+            if acknowledged >= expected {
+                // One of those may be new, and so not known yet.
+                self.ask_again(connection, timeouts.budget())?;
+                if acknowledged >= self.known(inquiry.term) {
+                    return Ok(acknowledged);
+                }
+            }
+            caught_up = caught_up.max(acknowledged);
             thread::sleep(pause.saturating_sub(now.elapsed()));
         }
-    }
-
-    /// Ends the term if there has been a failover. Behind one address, the primary is whichever
-    /// server a new connection leads to.
-    fn find_primary(&self, budget: Budget) -> Result<(), Failure> {
-        if self.pool.config.authority.is_some() {
-            return self.primacy.refresh(budget);
-        }
-        let mut connection = Connection::open(self.pool.endpoint(), Counter::default(), budget)?;
-        self.ask_again(&mut connection, budget)
     }
 
     /// Probes for one more replica, if some have been left behind since `inquiry` or before. Returns
@@ -247,6 +259,7 @@ impl Replicas {
             return None;
         }
         let began_at = Instant::now();
+        self.look_for_late_switch(inquiry.term);
         let acknowledged = self.connect(inquiry.term).and_then(|mut pooled| {
             // Inquiries would wait a whole second behind a probe for a replica that does not exist.
             if wanted > self.known(inquiry.term) {
@@ -315,6 +328,9 @@ fn run(replicas: &Weak<Replicas>, inbox: &Inbox<()>) {
             let verdict = replicas.judge(&inquiry).map_err(as_lost_reply);
             replicas.prober.end(&inquiry, verdict);
             latest = Some(inquiry);
+        } else if replicas.prober.is_survey_due.swap(false, Ordering::SeqCst) {
+            // After a failure, a later request asks for another.
+            let _ = replicas.make_requested_survey();
         } else if let Some(inquiry) = &latest
             && let Some(next) = replicas.probe_for_return(inquiry)
         {

@@ -12,6 +12,7 @@
 mod replies;
 mod watch;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use self::replies::Commit;
@@ -174,14 +175,14 @@ impl Node {
 fn prepare(
     connection: &mut Connection,
     transaction: &Transaction,
-    replicas: &Replicas,
+    replicas: &Arc<Replicas>,
     budget: Budget,
 ) -> Result<Option<usize>, Failure> {
     if !transaction.is_read() && !honors_watch(connection, transaction.keys(), budget)? {
         return Err(ignored_watch(&connection.address()).into());
     }
     let mut commands = redis::pipe();
-    let has_survey = replicas.take_survey();
+    let has_survey = replicas.needs_survey();
     if has_survey {
         commands.add_command(question());
     }

@@ -15,16 +15,11 @@ use crate::args::Subcommand;
 use crate::args::plan::Plan;
 use crate::connection::ConnectionArgs;
 use crate::failure::Result;
-use crate::output::stderr;
+use crate::output::logger;
 
-/// Turns on logging if that was requested, and runs the subcommand.
+/// Turns on logging, and runs the subcommand.
 pub(crate) fn dispatch(subcommand: &Subcommand, connection: &ConnectionArgs) -> Result<u8> {
-    if connection.is_verbose() {
-        env_logger::Builder::new()
-            .parse_filters("leasehold=trace")
-            .target(env_logger::Target::Pipe(Box::new(stderr::Writer)))
-            .init();
-    }
+    logger::install(connection.is_verbose());
     match subcommand {
         Subcommand::Run(options) => run::run(connection, &Plan::for_run(options)),
         Subcommand::Once(options) => run::run(connection, &Plan::for_once(options)),

@@ -3,6 +3,7 @@
 
 pub(crate) mod attempt;
 pub(crate) mod info;
+pub(crate) mod logger;
 pub(crate) mod status;
 pub(crate) mod stderr;
 pub(crate) mod term;

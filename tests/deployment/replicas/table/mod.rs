@@ -25,6 +25,8 @@ type Rule = fn(&Arc<Shard>, &Way);
 #[ignore = "long level"]
 #[case::slow_replica(rules::slow_replica_is_awaited)]
 #[ignore = "long level"]
+#[case::busy_replica(rules::busy_replica_delays_a_call_no_longer_than_it_stalls)]
+#[ignore = "long level"]
 #[case::dead_replica(rules::dead_replica_fails_no_call)]
 #[ignore = "long level"]
 #[case::full_server(rules::dead_replica_fails_no_call_on_a_full_server)]
@@ -36,6 +38,10 @@ type Rule = fn(&Arc<Shard>, &Way);
 #[ignore = "long level"]
 #[case::lost_wait(rules::lost_wait_confirms_nothing)]
 #[case::promotion(rules::promotion_voids_what_the_replica_lacks)]
+#[ignore = "long level"]
+#[case::planned_switch(rules::failover_within_two_seconds_loses_nothing)]
+#[ignore = "long level"]
+#[case::early_switch(rules::new_primary_does_not_vouch_for_the_old_one)]
 #[ignore = "long level"]
 #[case::death(rules::death_voids_what_the_replica_lacks)]
 #[case::former_primary(rules::reply_of_a_known_former_primary_is_void)]
@@ -64,4 +70,35 @@ fn on_cluster(rule: Rule) {
 #[ignore = "long level"]
 fn behind_one_address(rule: Rule) {
     run_every_way(rule, Discovery::OneAddress);
+}
+
+#[apply(every_rule)]
+#[ignore = "long level"]
+fn with_hidden_replicas(rule: Rule) {
+    run_hosted(rule, Info::Hidden);
+}
+
+/// Once the client has counted the replicas, these servers are the same to it as those above.
+#[rstest]
+#[case::replica(rules::replica_has_what_is_confirmed)]
+#[case::planned_switch(rules::failover_within_two_seconds_loses_nothing)]
+#[ignore = "long level"]
+fn with_an_unusable_list(
+    #[case] rule: Rule,
+    #[values(Info::Placeholder, Info::Denied)] info: Info,
+) {
+    run_hosted(rule, info);
+}
+
+fn run_hosted(rule: Rule, info: Info) {
+    for_each(&WAYS, |way| rule(&Arc::new(Shard::hosted(info, 1)), way));
+}
+
+#[rstest]
+#[ignore = "long level"]
+fn after_a_late_switch(#[values(1, 5, 30)] delay: u64) {
+    for_each(&WAYS, |way| {
+        let shard = Arc::new(Shard::start(Discovery::OneAddress));
+        rules::renewals_reveal_a_switch_after(secs(delay), &shard, way);
+    });
 }

@@ -32,6 +32,18 @@ pub(super) fn slow_replica_is_awaited(shard: &Arc<Shard>, way: &Way) {
     assert_awaits_a_lag_of(ms(400), shard, way);
 }
 
+/// A replica that serves reads can be busy with one for a while.
+pub(super) fn busy_replica_delays_a_call_no_longer_than_it_stalls(shard: &Arc<Shard>, way: &Way) {
+    let mut trial = Trial::begin(shard, way, shard.builder(), FORWARD);
+    let replica = &shard.successor().server;
+    replica.pause().unwrap();
+    trial.send();
+    thread::sleep(ms(1500));
+    replica.resume().unwrap();
+    let outcome = roughly_within(Duration::ZERO, || trial.finish());
+    outcome.assert_stored_on(&shard.primary);
+}
+
 pub(super) fn dead_replica_fails_no_call(shard: &Arc<Shard>, way: &Way) {
     let mut trial = Trial::begin(shard, way, shard.builder(), FORWARD);
     shard.successor().server.kill().unwrap();
@@ -98,6 +110,46 @@ pub(super) fn promotion_voids_what_the_replica_lacks(shard: &Arc<Shard>, way: &W
     } else {
         outcome.assert_repeated_if_safe(shard.successor(), 0);
     }
+}
+
+/// The old primary confirms the request, and learns of the failover only a second later.
+pub(super) fn failover_within_two_seconds_loses_nothing(shard: &Arc<Shard>, way: &Way) {
+    let mut trial = Trial::begin(shard, way, shard.builder(), FORWARD);
+    shard.links[0].cut();
+    trial.send();
+    shard.promote();
+    thread::sleep(secs(1));
+    shard.announce();
+    shard.demote();
+    trial.finish().assert_repeated_if_safe(shard.successor(), 0);
+}
+
+/// The old primary stays writable, and the client does nothing meanwhile but renew another lock.
+pub(super) fn renewals_reveal_a_switch_after(delay: Duration, shard: &Arc<Shard>, way: &Way) {
+    let call = (way.prepare)(shard, shard.builder()).unwrap();
+    let other = call.client.mutex("other").with_ttl(secs(6));
+    let _holder = other.lock().unwrap();
+    let mut trial = Trial::begin_call(shard, way, call, Action::WithholdReply);
+    shard.promote();
+    thread::sleep(delay);
+    shard.announce();
+    eventually("a renewal reaches the new primary", || {
+        shard.successor().renewals("other") > 0
+    });
+    trial.send();
+    trial.finish().assert_repeated_if_safe(shard.successor(), 0);
+}
+
+/// The first inquiry comes after the switch, and the old primary then acknowledges as a replica.
+pub(super) fn new_primary_does_not_vouch_for_the_old_one(shard: &Arc<Shard>, way: &Way) {
+    let mut trial = Trial::begin(shard, way, shard.builder(), FORWARD);
+    shard.promote();
+    shard.announce();
+    trial.send();
+    thread::sleep(ms(600));
+    shard.demote();
+    let outcome = trial.finish();
+    outcome.assert_stored_or_indeterminate(shard.successor());
 }
 
 /// Nobody has replaced the primary yet when the hold would end.

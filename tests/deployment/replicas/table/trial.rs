@@ -6,7 +6,7 @@ use crossbeam_channel::{Sender, bounded};
 use leasehold::Result;
 use test_support::prelude::*;
 
-use super::ways::{Effect, Evidence, Way, commits};
+use super::ways::{Call, Effect, Evidence, Way, commits};
 use crate::deployment::replicas::shard::Shard;
 
 pub(super) struct Trial {
@@ -28,6 +28,11 @@ impl Trial {
         action: Action,
     ) -> Self {
         let call = (way.prepare)(shard, builder).unwrap();
+        Self::begin_call(shard, way, call, action)
+    }
+
+    /// Like [`begin`](Self::begin), for a `call` that has been prepared.
+    pub(super) fn begin_call(shard: &Arc<Shard>, way: &Way, call: Call, action: Action) -> Self {
         let (arrived, arrival) = bounded(1);
         let (resume, resumed) = bounded::<()>(0);
         let is_request = call.is_request;
@@ -84,6 +89,16 @@ impl Outcome {
     pub(super) fn assert_stored_on(self, primary: &ProxiedServer) {
         let is_stored = self.result.unwrap();
         assert!(is_stored(primary), "the primary lacks what was confirmed");
+    }
+
+    /// Like [`assert_stored_on`](Self::assert_stored_on), unless a commit cannot know its fate.
+    #[track_caller]
+    pub(super) fn assert_stored_or_indeterminate(self, primary: &ProxiedServer) {
+        if self.effect == Effect::Commit && self.result.is_err() {
+            assert_err(self.result, ErrorKind::Indeterminate);
+        } else {
+            self.assert_stored_on(primary);
+        }
     }
 
     /// Asserts that a call whose first reply did not count has got through to `primary`, unless it

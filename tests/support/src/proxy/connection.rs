@@ -285,6 +285,7 @@ impl RequestForwarder<'_> {
             Action::DelayReply(delay) => ReplyAction::Delay(*delay),
             Action::WithholdReply => ReplyAction::Withhold,
             Action::ReplaceReply(bytes) => ReplyAction::Replace(bytes.clone()),
+            Action::EditReply(edit) => ReplyAction::Edit(*edit),
         };
         self.enqueue(&request, raw, on_reply, Some(rule));
         Ok(())
@@ -382,6 +383,7 @@ impl ReplyForwarder<'_> {
                 self.send_reply(frame)?
             }
             ReplyAction::Replace(bytes) => self.send_reply(&bytes)?,
+            ReplyAction::Edit(edit) => self.send_reply(&edit(frame))?,
             ReplyAction::Disconnect => self.conn.close_client(self.shared),
             ReplyAction::Buffer => self.buffered.extend_from_slice(frame),
             ReplyAction::SendBuffered => {

@@ -18,6 +18,7 @@ pub(super) enum ReplyAction {
     Delay(Duration),
     Withhold,
     Replace(Vec<u8>),
+    Edit(fn(&[u8]) -> Vec<u8>),
     /// Withholds the reply until the server has also executed the duplicate request.
     Buffer,
     /// Sends the withheld reply in place of the duplicate's.

@@ -80,6 +80,8 @@ pub enum Action {
     DeliverAfterClose,
     /// Forwards the request and replaces its reply with these raw bytes.
     ReplaceReply(Vec<u8>),
+    /// Forwards the request and passes the raw bytes of its reply through this function.
+    EditReply(fn(&[u8]) -> Vec<u8>),
 }
 
 /// How many matching requests a rule applies to.

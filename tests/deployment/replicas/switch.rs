@@ -1,0 +1,197 @@
+//! One address moves to a promoted replica, while open connections stay with the old primary.
+
+use leasehold::testing::suspend;
+use leasehold::{Lease, MutexGuard};
+use redis::pipe;
+use rstest::rstest;
+use test_support::prelude::*;
+
+use super::shard::Discovery::OneAddress;
+use super::shard::{Shard, bystander, is_wait};
+
+/// Leaves the renewals far enough apart for a test to act between two of them.
+const TTL: Duration = secs(12);
+
+/// Locks and unlocks new mutexes for `duration`.
+fn stay_busy(client: &Client, duration: Duration) {
+    let start = Instant::now();
+    while start.elapsed() < duration {
+        drop(
+            client
+                .mutex(uuid::Uuid::new_v4().to_string())
+                .lock()
+                .unwrap(),
+        );
+        thread::sleep(ms(20));
+    }
+}
+
+#[rstest]
+#[ignore = "long level"]
+fn busy_client_follows_within_two_seconds(#[values(1, 5, 30)] delay: u64) {
+    let shard = Shard::start(OneAddress);
+    let client = shard.client();
+    shard.promote();
+    thread::scope(|scope| {
+        scope.spawn(|| stay_busy(&client, secs(delay + 4)));
+        thread::sleep(secs(delay));
+        let acquires = shard.successor().watch(is_acquire);
+        shard.announce();
+        assert!(within(secs(2), || acquires.wait_hit(TIMEOUT)));
+    });
+}
+
+fn assert_next_renewal_follows(shard: &Shard, guard: &MutexGuard) {
+    let renewals = shard.primary.watch(is_renewal);
+    assert!(renewals.wait_hit(TIMEOUT));
+    shard.wait_for_replication();
+    shard.fail_over();
+    let followed = shard.successor().watch(is_renewal);
+    // A second renewal would take twice as long.
+    assert!(roughly_within(TTL / 3, || followed.wait_hit(TIMEOUT)));
+    guard.check().unwrap();
+}
+
+#[test]
+#[ignore = "long level"]
+fn holder_follows_at_its_next_renewal() -> TestResult {
+    let shard = Shard::start(OneAddress);
+    let guard = shard.client().mutex("job").with_ttl(TTL).lock()?;
+    assert_next_renewal_follows(&shard, &guard);
+    Ok(())
+}
+
+/// What a client has learned about a server expires after five minutes.
+#[test]
+#[ignore = "long level"]
+fn holder_still_follows_after_five_minutes() -> TestResult {
+    let shard = Shard::start(OneAddress);
+    let client = shard.client();
+    let _guard = client.mutex("job").with_ttl(secs(600)).lock()?;
+    let renewals = shard.primary.watch(is_renewal);
+    suspend(&client, secs(301));
+    assert!(renewals.wait_hit(TIMEOUT));
+    shard.fail_over();
+    let followed = shard.successor().watch(is_renewal);
+    suspend(&client, secs(201));
+    assert!(followed.wait_hit(TIMEOUT));
+    Ok(())
+}
+
+#[test]
+#[ignore = "long level"]
+fn holder_follows_a_second_switch() -> TestResult {
+    let shard = Shard::start(OneAddress);
+    let guard = shard.client().mutex("job").with_ttl(TTL).lock()?;
+    assert_next_renewal_follows(&shard, &guard);
+    shard.demote();
+    wait_for_replicas(&shard.successor().server, 1);
+    shard.successor().wait_for_renewals(guard.lease(), 2);
+
+    shard.primary.query::<()>("REPLICAOF NO ONE");
+    shard.address().switch_to_port(shard.primary.proxy.port());
+    shard.primary.wait_for_renewals(guard.lease(), 1);
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Restart,
+    Failover,
+}
+
+/// The client learns of the new history before it sends `EXEC`, however briefly it has been idle.
+#[rstest]
+#[ignore = "long level"]
+fn idle_holder_commits_on_the_new_server(
+    #[values(Event::Restart, Event::Failover)] event: Event,
+    #[values(Duration::ZERO, ms(1200))] idle: Duration,
+) -> TestResult {
+    let shard = Shard::start(OneAddress);
+    let guard = shard.client().mutex("job").lock()?;
+    guard.transaction::<()>(pipe().set("before", 1))?;
+    let primary = match event {
+        // To a client, a restart with persistence is a hangup and a new history.
+        Event::Restart => {
+            shard.links[0].cut();
+            shard.primary.query::<()>("REPLICAOF 127.0.0.1 1");
+            shard.primary.query::<()>("REPLICAOF NO ONE");
+            &shard.primary
+        }
+        Event::Failover => {
+            shard.fail_over();
+            shard.successor()
+        }
+    };
+    shard.primary.proxy.disconnect_all();
+    thread::sleep(idle);
+    guard.transaction::<()>(pipe().set("after", 1))?;
+    assert!(primary.exists("after"));
+    Ok(guard.lease().verify()?)
+}
+
+/// Runs `call`, and moves the address once that has renewed its lease on the old primary.
+fn during_a_failover<T>(shard: &Shard, call: impl FnOnce() -> T) -> T {
+    let shortfall = shard.primary.watch(is_wait);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            assert!(shortfall.wait_hit(TIMEOUT));
+            shard.primary.watch(is_renewal).wait_hit(secs(1));
+            shard.announce();
+            shard.demote();
+        });
+        call()
+    })
+}
+
+/// Asserts that `lease` ends before a rival gets its lock on the new primary.
+fn assert_outlasted_by_the_server(shard: &Shard, lease: &Lease) {
+    let rival = bystander(shard.successor()).rw_lock("job");
+    eventually("the rival gets the lock", || rival.try_write().is_ok());
+    assert!(!lease.is_held());
+}
+
+/// The new primary lacks the renewals that have kept the lease alive during the hold.
+#[rstest]
+#[ignore = "long level"]
+fn held_call_reports_no_time_that_the_new_primary_lacks(
+    #[values(true, false)] is_downgrade: bool,
+) -> TestResult {
+    let shard = Shard::start(OneAddress);
+    // With a replica of its own, the new primary confirms the call without a second hold.
+    let port = shard.successor().server.port().to_string();
+    let _replica = Server::start_with(["--replicaof", "127.0.0.1", &port])?;
+    let lock = shard.client().rw_lock("job");
+    let writer = lock.with_options(fixed_lease(secs(6))).write()?;
+    shard.promote();
+    wait_for_replicas(&shard.successor().server, 1);
+    let lease = writer.lease().clone();
+    eventually("two seconds are left", || lease.remaining() <= secs(2));
+    if !is_downgrade {
+        let _ = during_a_failover(&shard, || lease.extend(ms(100)));
+        assert_outlasted_by_the_server(&shard, &lease);
+    } else if let Ok(reader) = during_a_failover(&shard, || writer.downgrade()) {
+        assert_outlasted_by_the_server(&shard, reader.lease());
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "takes over a minute"]
+fn serial_dead_replica_costs_few_connections_and_none_after_a_minute() {
+    for_each([Info::Listed, Info::Hidden], |info| {
+        let shard = Shard::hosted(info, 1);
+        let client = shard.client();
+        let _holder = client.mutex("job").with_ttl(secs(9)).lock().unwrap();
+        let count_during = |duration| {
+            shard.primary.proxy.reset_counts();
+            for_each(0..8, |_| stay_busy(&client, duration));
+            shard.primary.proxy.connections_total()
+        };
+        count_during(secs(5));
+        shard.successor().server.kill().unwrap();
+        let counts = [5, 50, 10, 10].map(|seconds| count_during(secs(seconds)));
+        println!("{info:?}: {counts:?} connections in 5, 50, 10 and 10 s");
+        assert!(counts[0] <= 5 * 4 && counts[1] <= 50 * 2 && counts[3] == 0);
+    });
+}
