@@ -27,7 +27,7 @@ impl NodeChecks<'_> {
                  lose locks",
                 replica.address, replica.lag_secs
             );
-            let remedy = "repair or remove that replica before the next failover";
+            let remedy = "repair or replace that replica before the next failover";
             self.report(Severity::Advisory, &problem, remedy);
         }
     }
@@ -44,7 +44,7 @@ impl NodeChecks<'_> {
                         Severity::Advisory,
                         "has a listed replica that does not acknowledge writes within a second, so \
                          every new client pauses, and promoting it can lose locks",
-                        "repair or remove that replica before the next failover",
+                        "repair or replace that replica before the next failover",
                     );
                     return Ok(());
                 }

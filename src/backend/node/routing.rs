@@ -34,7 +34,8 @@ impl Node {
         command: &C,
         budget: Budget,
     ) -> Result<Reply<C::Reply>, Failure> {
-        let multiplexer = self.multiplexer_for(command, false, budget)?;
+        let budget = self.survey_for(command, false, budget)?;
+        let multiplexer = self.multiplexer_for(command, false);
         let is_renewal = multiplexer.scope == Scope::Minimum;
         let own_connection = match (addressing, command.lane()) {
             // `ASKING` applies only to the next command on its connection.
@@ -73,35 +74,41 @@ impl Node {
         budget: Budget,
         outbox: &mut Outbox,
     ) -> Result<InFlight<C::Reply>, Failure> {
-        let multiplexer = self.multiplexer_for(command, true, budget)?;
+        let budget = self.survey_for(command, true, budget)?;
+        let multiplexer = self.multiplexer_for(command, true);
         Ok(multiplexer.begin(command.clone(), budget, outbox))
     }
 
-    /// Returns the multiplexer that suits `command`, with the number of replicas up to date.
-    fn multiplexer_for(
+    /// Brings the number of replicas up to date if `command` needs it, and returns its budget.
+    fn survey_for(
         &self,
         command: &impl Command,
         is_pipelined: bool,
         budget: Budget,
-    ) -> Result<&Multiplexer, Failure> {
+    ) -> Result<Budget, Failure> {
+        if command.replication().scope() != Scope::All {
+            return Ok(budget);
+        }
+        self.replicas
+            .survey(|| self.checkout_for_survey(is_pipelined, budget), budget)
+    }
+
+    /// Returns the multiplexer that suits `command`.
+    fn multiplexer_for(&self, command: &impl Command, is_pipelined: bool) -> &Multiplexer {
         let needs_wait = match command.replication().scope() {
             // The multiplexer for renewals waits for the minimum by itself.
             Scope::None | Scope::Minimum => false,
             // A request that is alone gets its `WAIT` on a pooled connection, or not at all.
             Scope::Optional => is_pipelined && self.replicas.are_awaited(),
-            Scope::All => {
-                self.replicas
-                    .survey(|| self.checkout_for_survey(is_pipelined, budget), budget)?;
-                self.replicas.are_awaited()
-            }
+            Scope::All => self.replicas.are_awaited(),
         };
-        Ok(if needs_wait {
+        if needs_wait {
             &self.replicated
         } else if command.lane() == Lane::Renewals {
             &self.renewals
         } else {
             &self.requests
-        })
+        }
     }
 
     /// Returns the connection that the request itself will take on a server without replicas, so that

@@ -80,7 +80,11 @@ impl RawGuard {
             primaries.execute_with(&command, budget, hold)
         };
         let reply = release.join_watchdog(Duration::ZERO).and_then(|()| {
-            HeldLease::of_holder(&client.backend, &state, reader.owner).send(budget, send)
+            HeldLease::of_holder(&client.backend, &state, reader.owner).send(
+                budget,
+                state.deadline.get(),
+                send,
+            )
         });
         let has_failed = reply.is_err();
         // A downgrade has waited for the replicas, so it needs no repetition.

@@ -78,7 +78,8 @@ impl<'a> HeldLease<'a> {
         }
     }
 
-    /// Lets `cancellations` end the hold. Unless the call `has_timeout`, nothing else does.
+    /// Lets `cancellations` end the hold. It is limited to [`MAX_VERDICT_WAIT`] only if the call
+    /// `has_timeout`.
     ///
     /// The timeout itself limits only the wait for other holders. If it ended this one, a replica
     /// would make a free lock look busy.
@@ -119,10 +120,12 @@ impl<'a> HeldLease<'a> {
     }
 
     /// Makes a holder's request by calling `send` with this hold. If the hold ends in a failover,
-    /// which has used up `budget`, it calls `send` once more with a new one.
+    /// which has used up `budget`, it calls `send` once more with a new one. If the request
+    /// succeeds, that alone makes the lease last until `secured_until`.
     pub(in crate::raw) fn send(
         &self,
         budget: Budget,
+        secured_until: BootTime,
         send: impl Fn(Budget, &dyn Hold) -> Result<Ownership, Failure>,
     ) -> Result<Ownership, Failure> {
         let mut result = match send(budget, self) {
@@ -131,7 +134,10 @@ impl<'a> HeldLease<'a> {
             }
             result => result,
         };
-        if matches!(result, Ok(Ownership::Held)) {
+        let is_covered = self
+            .lease
+            .is_some_and(|it| it.deadline.get() <= secured_until);
+        if matches!(result, Ok(Ownership::Held)) && !is_covered {
             result = self.finish().map(|_| Ownership::Held);
         }
         // Without that last renewal, the deadline can no longer be trusted.

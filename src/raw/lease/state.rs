@@ -109,7 +109,7 @@ pub(crate) struct LeaseState {
 /// The time for which one renewal secures a lease.
 pub(super) struct Extension {
     sent_at: BootTime,
-    deadline: BootTime,
+    pub(super) deadline: BootTime,
 }
 
 /// A lease's entries in process-local tables.

@@ -23,14 +23,30 @@ fn new_client_waits_for_every_replica(
 fn server_without_replicas_is_never_asked_to_wait_for_a_write(
     #[values(Info::Hidden, Info::Placeholder, Info::Denied)] info: Info,
 ) -> TestResult {
-    // This server looks at the timeout of an idle `WAIT` only once a second.
-    let redis = ProxiedServer::with_args(["--hz", "1"]);
+    let redis = ProxiedServer::start();
     redis.proxy.show(info);
-    for _ in 0..3 {
-        let mutex = client_with_long_timeouts(redis.builder()).mutex("job");
-        within(ms(100), || mutex.try_lock())?.unlock()?;
-    }
+    let client = client_with_long_timeouts(redis.builder());
+    client.mutex("job").try_lock()?.unlock()?;
     assert_eq!(redis.proxy.count(is_wait), 0);
+    Ok(())
+}
+
+/// This server would look at the timeout of the count only once a second, if nothing woke it.
+#[test]
+#[ignore = "needs a quiet machine"]
+fn serial_count_costs_a_new_client_less_than_a_tenth_of_a_second() -> TestResult {
+    let redis = ProxiedServer::with_args(["--hz", "1"]);
+    redis.proxy.show(Info::Hidden);
+    let mut times = Vec::new();
+    for _ in 0..9 {
+        let mutex = redis.client().mutex("job");
+        let (elapsed, guard) = timed(|| mutex.try_lock());
+        guard?.unlock()?;
+        times.push(elapsed);
+    }
+    times.sort_unstable();
+    println!("first calls {times:?}");
+    assert!(times[4] < ms(100));
     Ok(())
 }
 
@@ -46,6 +62,22 @@ fn count_costs_two_round_trips_and_one_connection() -> TestResult {
     assert_eq!(redis.proxy.count(named("WAIT")), 2);
     assert_eq!(redis.proxy.connections_total(), 2);
     Ok(())
+}
+
+#[test]
+fn count_does_not_use_up_the_time_of_a_short_lease() {
+    let redis = ProxiedServer::start();
+    load_scripts(&mut redis.connection(), &["mutex/"]);
+    redis.proxy.show(Info::Denied);
+    redis.proxy.set_latency(ms(130));
+    let result = repeat_if_stalled(ms(50), || {
+        redis
+            .client_with_ttl(secs(2))
+            .mutex("job")
+            .try_lock()
+            .map(drop)
+    });
+    result.unwrap();
 }
 
 /// Its offset is zero, like that of a replica that is still loading.

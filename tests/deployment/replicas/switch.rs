@@ -1,6 +1,6 @@
 //! One address moves to a promoted replica, while open connections stay with the old primary.
 
-use leasehold::testing::suspend;
+use leasehold::testing::{age_connections, suspend};
 use leasehold::{Lease, MutexGuard};
 use redis::pipe;
 use rstest::rstest;
@@ -35,10 +35,32 @@ fn busy_client_follows_within_two_seconds(#[values(1, 5, 30)] delay: u64) {
     thread::scope(|scope| {
         scope.spawn(|| stay_busy(&client, secs(delay + 4)));
         thread::sleep(secs(delay));
-        let acquires = shard.successor().watch(is_acquire);
+        // A release shows that a call has got through. Right after a promotion, the pause for the
+        // missing replica comes first.
+        let progress = if delay > 3 { is_release } else { is_acquire };
+        let requests = shard.successor().watch(progress);
         shard.announce();
-        assert!(within(secs(2), || acquires.wait_hit(TIMEOUT)));
+        assert!(within(secs(2), || requests.wait_hit(TIMEOUT)));
     });
+}
+
+/// Neither the expiry of what the client has learned nor a failed probe ends the search.
+#[test]
+#[ignore = "long level"]
+fn search_for_a_switch_outlasts_setbacks() -> TestResult {
+    let shard = Shard::start(OneAddress);
+    let client = shard.client();
+    shard.promote();
+    client.mutex("job").lock()?.unlock()?;
+    age_connections(&client, secs(301));
+    let probes = shard.primary.watch(is_wait);
+    assert!(probes.wait_hits(2, TIMEOUT));
+    let failed = shard.primary.proxy.once(named("EVAL"), Action::Reject);
+    assert!(failed.wait_hit(TIMEOUT));
+    let looks = shard.successor().watch(named("INFO"));
+    shard.announce();
+    assert!(looks.wait_hit(TIMEOUT));
+    Ok(())
 }
 
 fn assert_next_renewal_follows(shard: &Shard, guard: &MutexGuard) {
@@ -70,6 +92,7 @@ fn holder_still_follows_after_five_minutes() -> TestResult {
     let _guard = client.mutex("job").with_ttl(secs(600)).lock()?;
     let renewals = shard.primary.watch(is_renewal);
     suspend(&client, secs(301));
+    age_connections(&client, secs(301));
     assert!(renewals.wait_hit(TIMEOUT));
     shard.fail_over();
     let followed = shard.successor().watch(is_renewal);
@@ -106,8 +129,9 @@ enum Event {
 fn idle_holder_commits_on_the_new_server(
     #[values(Event::Restart, Event::Failover)] event: Event,
     #[values(Duration::ZERO, ms(1200))] idle: Duration,
+    #[values(Info::Listed, Info::Hidden)] info: Info,
 ) -> TestResult {
-    let shard = Shard::start(OneAddress);
+    let shard = Shard::hosted(info, 1);
     let guard = shard.client().mutex("job").lock()?;
     guard.transaction::<()>(pipe().set("before", 1))?;
     let primary = match event {
@@ -136,7 +160,9 @@ fn during_a_failover<T>(shard: &Shard, call: impl FnOnce() -> T) -> T {
     thread::scope(|scope| {
         scope.spawn(|| {
             assert!(shortfall.wait_hit(TIMEOUT));
-            shard.primary.watch(is_renewal).wait_hit(secs(1));
+            // One that follows the shortfall is not the call's own request.
+            let renewal = shard.primary.watch(|it| it.runs("permits/renew"));
+            assert!(renewal.wait_hit(TIMEOUT));
             shard.announce();
             shard.demote();
         });
@@ -167,11 +193,12 @@ fn held_call_reports_no_time_that_the_new_primary_lacks(
     wait_for_replicas(&shard.successor().server, 1);
     let lease = writer.lease().clone();
     eventually("two seconds are left", || lease.remaining() <= secs(2));
-    if !is_downgrade {
-        let _ = during_a_failover(&shard, || lease.extend(ms(100)));
-        assert_outlasted_by_the_server(&shard, &lease);
-    } else if let Ok(reader) = during_a_failover(&shard, || writer.downgrade()) {
+    if is_downgrade {
+        let reader = during_a_failover(&shard, || writer.downgrade())?;
         assert_outlasted_by_the_server(&shard, reader.lease());
+    } else {
+        during_a_failover(&shard, || lease.extend(secs(1)))?;
+        assert_outlasted_by_the_server(&shard, &lease);
     }
     Ok(())
 }

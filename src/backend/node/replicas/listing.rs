@@ -71,6 +71,10 @@ impl Listing {
         !self.is_hidden && old.history.is_some() && old.history != self.history
     }
 
+    pub(super) fn has_history_of(&self, info: &InfoDict) -> bool {
+        self.history.is_some() && self.history == info.get("master_replid")
+    }
+
     /// Whether this is from a promoted replica of the server that has answered with `old`.
     pub(super) fn succeeds(&self, old: &Self) -> bool {
         old.history.is_some() && old.history == self.previous_history

@@ -89,6 +89,8 @@ struct State {
     /// When the latest survey was answered, and the endpoint's count of invalidations at that time.
     /// `None` if the next question has to go by itself.
     surveyed: Option<(Instant, u64)>,
+    /// The same count as of when hidden replicas were last counted, if they have been.
+    counted_in: Option<u64>,
     /// When hidden replicas were first counted, or when a count last missed none of them.
     complete_at: Option<BootTime>,
     /// Every replica has the writes that the primary had confirmed before then.
@@ -139,13 +141,15 @@ impl Replicas {
         }
         if state.term != term {
             let known = state.tally.known();
+            // After a late switch, the calls have already paused for the promoted replica.
+            let has_paused = state.tally.expected() < known;
             *state = State {
                 term,
                 ..State::default()
             };
             // Nothing announces the old primary as a future replica, but it must be probed for too.
             // It may be in sync for only a moment before it is promoted, which a survey would miss.
-            if self.has_one_address() {
+            if self.has_one_address() && !has_paused {
                 state.tally.raise(known, Instant::now());
             }
         }
@@ -279,7 +283,7 @@ impl Replicas {
         if !self.are_all_awaited() {
             return Ok(ReplicaTiming::Unknown);
         }
-        self.survey(|| Ok((pool, pool.checkout(budget)?)), budget)?;
+        let budget = self.survey(|| Ok((pool, pool.checkout(budget)?)), budget)?;
         let term = pool.endpoint().term();
         let count = self.in_sync(term).unwrap_or(0);
         if count == 0 {

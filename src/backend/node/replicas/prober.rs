@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 
 use super::inquiry::Inquiry;
 use super::{OPTIONAL_WAIT, Replicas};
-use crate::backend::connection::{Capability, Connection, Term};
+use crate::backend::connection::{Connection, Term};
 use crate::backend::failure::{Cause, Failure};
 use crate::backend::node::pool::Pooled;
 use crate::error::{Delivery, Error};
@@ -136,7 +136,10 @@ impl Replicas {
             return Ok(());
         }
         let connection = pooled.managed.connection()?;
-        self.check_anchor(connection)?;
+        if let Some(state) = self.state(inquiry.term) {
+            self.check_anchor(&state, connection);
+        }
+        self.primacy.check(inquiry.term)?;
         let probed_at = Instant::now();
         let acknowledged = self.probe_for(connection, inquiry, expected, MAX_REPLICA_LAG)?;
         // If the probe is quick, the time since the write has gone into something else.
@@ -251,6 +254,14 @@ impl Replicas {
         }
     }
 
+    /// Looks for the replicas that `inquiry` or an earlier one has left behind, which may have
+    /// returned or been promoted. Returns the pause before the next look, if one is needed.
+    fn watch_for_missing(&self, inquiry: &Inquiry) -> Option<Duration> {
+        let is_searching = self.look_for_late_switch(inquiry.term);
+        let pause = self.probe_for_return(inquiry);
+        pause.or(is_searching.then_some(MAX_REPLICA_LAG))
+    }
+
     /// Probes for one more replica, if some have been left behind since `inquiry` or before. Returns
     /// the pause before the next probe, or `None` if none is needed.
     fn probe_for_return(&self, inquiry: &Inquiry) -> Option<Duration> {
@@ -259,7 +270,6 @@ impl Replicas {
             return None;
         }
         let began_at = Instant::now();
-        self.look_for_late_switch(inquiry.term);
         let acknowledged = self.connect(inquiry.term).and_then(|mut pooled| {
             // Inquiries would wait a whole second behind a probe for a replica that does not exist.
             if wanted > self.known(inquiry.term) {
@@ -272,7 +282,7 @@ impl Replicas {
                 MAX_REPLICA_LAG,
             )
         });
-        let can_wait = self.pool.endpoint().has(Capability::Wait) == Some(true);
+        let can_wait = self.may_wait();
         let mut state = self.state(inquiry.term)?;
         let Some(acknowledged) = acknowledged.ok().filter(|_| can_wait) else {
             state.tally.stop_probing();
@@ -287,7 +297,7 @@ impl Replicas {
     }
 
     /// Returns how many replicas could acknowledge a probe in `term`, once they have all returned.
-    fn known(&self, term: Term) -> u32 {
+    pub(super) fn known(&self, term: Term) -> u32 {
         let announced = self.announced.lock().count;
         let listed = self.state(term).map_or(0, |state| state.tally.known());
         listed.max(announced)
@@ -332,7 +342,7 @@ fn run(replicas: &Weak<Replicas>, inbox: &Inbox<()>) {
             // After a failure, a later request asks for another.
             let _ = replicas.make_requested_survey();
         } else if let Some(inquiry) = &latest
-            && let Some(next) = replicas.probe_for_return(inquiry)
+            && let Some(next) = replicas.watch_for_missing(inquiry)
         {
             pause = next;
             // Nothing else tells an idle client that a replica has been removed for good.

@@ -85,34 +85,50 @@ impl State {
 impl Replicas {
     /// Finds out how many replicas a write waits for, unless that is known. The questions are asked
     /// on the connection that `checkout` returns, together with its pool.
+    ///
+    /// Returns the budget for the write, as [`ensure_counted`](Self::ensure_counted) does.
     pub(in crate::backend::node) fn survey<'a>(
         &self,
         checkout: impl FnOnce() -> Result<(&'a Pool, Pooled), Failure>,
         budget: Budget,
-    ) -> Result<(), Failure> {
+    ) -> Result<Budget, Failure> {
         let endpoint = self.pool.endpoint();
         let term = endpoint.term();
         if !self.are_all_awaited() || (!self.lacks_listing(term) && self.expected(term).is_some()) {
-            return Ok(());
+            return Ok(budget);
         }
         let (pool, mut pooled) = checkout()?;
         let ask = || self.ask_primary(pool, &mut pooled, budget);
         direct::run_idempotent(endpoint, budget, ask)?;
         drop(pooled);
+        self.ensure_counted(budget)
+    }
+
+    /// Counts hidden replicas, unless that has been done since a connection last failed. This opens
+    /// the prober's connection, which has to precede a write; see `switch`.
+    ///
+    /// Returns the budget for that write. A count restarts it, because with a short TTL on a slow
+    /// link, a free lock would otherwise time out although the server answers every request.
+    pub(in crate::backend::node) fn ensure_counted(
+        &self,
+        budget: Budget,
+    ) -> Result<Budget, Failure> {
+        let endpoint = self.pool.endpoint();
         if !self.lacks_count(endpoint.term()) {
-            return Ok(());
+            return Ok(budget);
         }
-        // The prober's connection has to be open before the first write. See `switch`.
+        let budget = budget.restarted();
         let mut pooled = self.pool.checkout(budget)?;
         let ask = || self.complete_survey(&mut pooled, budget);
-        direct::run_idempotent(endpoint, budget, ask)
+        direct::run_idempotent(endpoint, budget, ask)?;
+        Ok(budget.restarted())
     }
 
     /// Whether the primary of `term` has yet to list its replicas, or to say that it does not.
     fn lacks_listing(&self, term: Term) -> bool {
         let is_listed = self
             .state(term)
-            .is_some_and(|state| state.listing.is_some());
+            .is_some_and(|state| state.is_hidden() || state.surveyed.is_some());
         !is_listed || self.pool.endpoint().has(Capability::Info).is_none()
     }
 
@@ -129,7 +145,8 @@ impl Replicas {
 
     /// Whether the replicas are hidden, and have yet to be counted although that may be possible.
     pub(super) fn lacks_count_in(&self, state: &State) -> bool {
-        state.is_hidden() && state.complete_at.is_none() && self.may_wait()
+        let invalidations = self.pool.endpoint().invalidations();
+        state.is_hidden() && state.counted_in != Some(invalidations) && self.may_wait()
     }
 
     pub(super) fn may_wait(&self) -> bool {
@@ -143,7 +160,7 @@ impl Replicas {
             self.record_info(term, &settings::query(pool, pooled, budget)?);
         }
         let is_hidden = self.state(term).is_some_and(|state| state.is_hidden());
-        let is_needed = is_hidden || self.expected(term).is_none();
+        let is_needed = is_hidden || self.known(term) > 0;
         if !is_needed || self.pool.endpoint().has(Capability::Wait).is_some() {
             return Ok(());
         }
@@ -175,8 +192,8 @@ impl Replicas {
 
     /// Makes a survey that [`needs_survey`](Self::needs_survey) has left to the prober.
     ///
-    /// No `PING` precedes the count. Before Redis 7.2, the replicas would have to catch up with that
-    /// at once, instead of with the previous count, so a distant one would never be counted.
+    /// An open connection is not checked with a `PING` first. Before Redis 7.2, the replicas would
+    /// have to catch up with that, instead of with the previous count, so a distant one never would.
     pub(super) fn make_requested_survey(&self) -> Result<(), Failure> {
         let budget = self.pool.config.timeouts.budget();
         let mut pooled = self.pool.checkout(budget)?;
@@ -206,9 +223,11 @@ impl Replicas {
         if state.complete_at.is_none() || count >= state.tally.expected() {
             state.complete_at = Some(self.pool.endpoint().clock.now());
         }
+        state.counted_in = Some(self.pool.endpoint().invalidations());
         self.record_listing(&mut state, Listing::counted(count));
-        drop(state);
-        self.check_anchor(connection)
+        // A write that finds the count done must also find the term ended, if it is going to be.
+        self.check_anchor(&state, connection);
+        Ok(())
     }
 
     /// Returns whether the caller should send the [`question`] along with its request, and pass the
@@ -286,11 +305,17 @@ impl Replicas {
             return;
         };
         let listing = Listing::parse(info);
+        // A server that has just lost a replica can count it without listing it.
+        let is_known = state
+            .listing
+            .as_ref()
+            .is_some_and(|old| old.has_history_of(info));
         if !listing.is_hidden {
             self.record_listing(&mut state, listing);
-        } else if !state.is_hidden() {
+        } else if !state.is_hidden() && !is_known {
             // This does not mean that the replicas have gone. They have yet to be counted.
             state.listing = Some(listing);
+            state.counted_in = None;
             state.complete_at = None;
         }
     }
@@ -299,16 +324,16 @@ impl Replicas {
         let endpoint = self.pool.endpoint();
         let old = state.listing.take().unwrap_or_default();
         let expected = state.tally.expected();
-        if listing.connected < expected || listing.has_lost_any_of(expected, &old) {
-            state.tally.on_departure();
-        }
-        state.tally.on_connected(listing.connected);
         // Behind one address, nothing else reveals a failover. The replicas that we expect are not
         // this server's own, and if we expect none, it may be one that we have left behind.
         if listing.has_another_history_than(&old) && (expected > 0 || listing.succeeds(&old)) {
             endpoint.begin_term();
             return;
         }
+        if listing.connected < expected || listing.has_lost_any_of(expected, &old) {
+            state.tally.on_departure();
+        }
+        state.tally.on_connected(listing.connected);
         if listing.has_swapped_since(&old) {
             state.tally.raise(listing.online + 1, Instant::now());
         }

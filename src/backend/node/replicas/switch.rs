@@ -6,7 +6,7 @@
 //! | Who asks | When |
 //! |---|---|
 //! | An inquiry | Four times a second, while it holds replies |
-//! | The prober | Once a second, for as long as it probes for a replica that it has left behind |
+//! | The prober | Once a second, for a minute after it has left a replica behind |
 //! | A renewal | If its survey misses a replica that is still expected |
 //!
 //! An answer with another history ends the term. If `INFO` hides the history, only the demotion of
@@ -15,7 +15,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::Replicas;
+use super::{Replicas, State};
 use crate::backend::budget::Budget;
 use crate::backend::connection::{Connection, Term};
 use crate::backend::failure::Failure;
@@ -33,19 +33,26 @@ impl Replicas {
         if !self.has_one_address() {
             return self.primacy.refresh(budget);
         }
+        let term = self.pool.endpoint().term();
+        if self.state(term).is_some_and(|state| state.is_hidden()) {
+            return Ok(());
+        }
         let mut connection = Connection::open(self.pool.endpoint(), Counter::default(), budget)?;
         self.ask_again(&mut connection, budget)
     }
 
-    /// Looks for a switch if a replica that has been left behind in `term` has not come back.
-    pub(super) fn look_for_late_switch(&self, term: Term) {
-        let is_missing = self
-            .state(term)
-            .is_some_and(|state| state.online() < state.tally.known());
-        if is_missing && self.has_one_address() {
-            // An address can be unreachable while it moves, so a failure is no reason to stop.
-            let _ = self.find_primary(self.pool.config.timeouts.budget());
+    /// Looks for a switch if a replica has recently been left behind in `term`, and has not come
+    /// back. Returns whether it has looked.
+    pub(super) fn look_for_late_switch(&self, term: Term) -> bool {
+        let is_missing = self.state(term).is_some_and(|state| {
+            state.tally.has_just_lowered(Instant::now()) && state.online() < state.tally.known()
+        });
+        if !is_missing || !self.has_one_address() {
+            return false;
         }
+        // An address can be unreachable while it moves, so a failure is no reason to stop.
+        let _ = self.find_primary(self.pool.config.timeouts.budget());
+        true
     }
 
     /// Acts on the survey of a renewal of `keys`, which no `WAIT` has followed. A holder that only
@@ -79,17 +86,12 @@ impl Replicas {
     /// 3. The prober connects, and so reaches the new primary.
     /// 4. The old primary is demoted, and acknowledges the probe as its replica. The write is lost.
     ///
-    /// The first count of each term therefore opens the prober's connection, which then sees the
+    /// A count therefore opens the prober's connection before the first write, and it then sees the
     /// demotion. A later connection is as good once a count on it has missed no replica.
-    pub(super) fn check_anchor(&self, connection: &Connection) -> Result<(), Failure> {
-        let term = connection.term();
-        if self.has_one_address()
-            && let Some(state) = self.state(term)
-            && state.is_hidden()
-            && state.complete_at < Some(connection.opened_at())
-        {
+    pub(super) fn check_anchor(&self, state: &State, connection: &Connection) {
+        let is_too_new = state.complete_at < Some(connection.opened_at());
+        if self.has_one_address() && state.is_hidden() && is_too_new {
             self.pool.endpoint().begin_term();
         }
-        self.primacy.check(term)
     }
 }

@@ -41,16 +41,20 @@ impl Tally {
         self.is_probing
     }
 
+    /// Whether a replica has been left behind within the last minute.
+    pub(super) fn has_just_lowered(&self, now: Instant) -> bool {
+        self.lowered_at.is_some_and(|at| now < at + BACKOFF_WINDOW)
+    }
+
     /// Expects the `listed` replicas, unless some have been left behind. Those stay listed.
     pub(super) fn on_listed(&mut self, listed: u32, now: Instant) {
         if !self.is_probing {
             self.raise(listed, now);
             return;
         }
-        let is_recent = |at: Instant| now < at + BACKOFF_WINDOW;
         // A dead replica drops off the lists, and is back on them before it has caught up. Probing
         // for a while longer keeps its restart from causing a second shortfall.
-        self.is_probing = self.expected < listed || self.lowered_at.is_some_and(is_recent);
+        self.is_probing = self.expected < listed || self.has_just_lowered(now);
         if !self.is_probing {
             self.most = self.expected;
         }

@@ -86,7 +86,7 @@ impl Warnings {
     pub(super) fn left_behind(&self, acknowledged: u32, expected: u32) {
         self.reporter.warn_about_replicas(format!(
             "only {acknowledged} of {expected} replicas of {} acknowledge writes; \
-             continuing without the others until they catch up",
+             continuing without the others until they catch up, so promoting one can lose locks",
             self.endpoint.address()
         ));
     }

@@ -83,11 +83,11 @@ impl Node {
         &self,
         transaction: &Transaction,
         round_trips: RoundTrips<'_>,
-        budget: Budget,
+        mut budget: Budget,
     ) -> Result<Reply<Commit>, Failure> {
         if !transaction.is_read() {
             let checkout = || Ok((&self.pool, self.pool.checkout(budget)?));
-            self.replicas.survey(checkout, budget)?;
+            budget = self.replicas.survey(checkout, budget)?;
         }
         let mut pooled = overflow::checkout(&self.pool, self.overflow.as_ref(), budget)?;
         let RoundTrips::Two(timeout) = round_trips else {
@@ -125,8 +125,12 @@ impl Node {
     ) -> Result<Outcome, Failure> {
         let primacy = &self.replicas.primacy;
         let term = connection.term();
-        // A commit on a replaced primary would be indeterminate, so it is not even sent.
-        let checked = primacy.check(term);
+        // A commit on a replaced primary would be indeterminate, so it is not even sent. If the first
+        // round trip has met a dead socket, only a count may reveal that.
+        let checked = self
+            .replicas
+            .ensure_counted(budget)
+            .and_then(|_| primacy.check(term));
         checked.map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
 
         // Giving up on a reply makes the outcome indeterminate, so each gets a long time. In a
