@@ -143,9 +143,10 @@ fn replica_with_a_link_is_not_in_sync_until_it_has_the_latest_write() {
     assert!(exists(&mut replica.connection(), "latest"));
 }
 
+/// A client pauses for the two restarts and for the failover, which is the longest of the three.
 #[test]
 #[ignore = "needs a quiet machine"]
-fn serial_upgrade_with_quick_restarts_stands_still_for_at_most_six_seconds() -> TestResult {
+fn serial_upgrade_pauses_for_a_quick_restart_only_while_that_lasts() -> TestResult {
     let mut servers = Servers::start(Topology::Sentinel, 1);
     servers.downtime = secs(2);
     let mutex = builder_from_spec(&servers.spec()).build()?.mutex("job");
@@ -162,6 +163,14 @@ fn serial_upgrade_with_quick_restarts_stands_still_for_at_most_six_seconds() -> 
         Ok(())
     })?;
     println!("pauses {pauses:?}");
+    pauses.sort_unstable();
+    let failover = pauses.pop().expect("the client pauses");
+    assert!(failover <= secs(6));
+    assert!(
+        pauses
+            .iter()
+            .all(|&pause| pause <= servers.downtime + ms(250))
+    );
     assert!(pauses.iter().sum::<Duration>() <= secs(6));
     Ok(())
 }
