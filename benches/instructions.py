@@ -7,6 +7,7 @@ Compares the working tree with REVISION. Needs valgrind, and runs $LEASEHOLD_SER
 be a redis-server binary rather than a wrapper.
 """
 
+import hashlib
 import os
 import re
 import socket
@@ -156,13 +157,16 @@ def measure_update(server, revision):
     ends = [":record", ":waiters", ":queue", ":wake"]
     lock, others = "{stock}:lh:value", ["{stock}:lh:value" + end for end in ends]
     arguments = [30000, identity(revision), CONTACT, "none", "none", 16384]
-    # The first pass fills the list of receipts.
+    # The first pass creates the record.
     for _ in range(2):
+        server.call("DEL", "stock")
         server.count()
         for count in range(CYCLES):
             owner = uuid.uuid4().hex
             server.call("EVALSHA", acquire, 6, lock, *others, "stock", owner, *arguments)
-            reply = server.call("EVALSHA", store, 6, lock, "stock", *others, owner, count, "KEEPTTL")
+            digest = hashlib.sha1(str(count - 1).encode()).hexdigest()
+            change = [owner, "0123456789", digest, 1, count, "KEEPTTL"]
+            reply = server.call("EVALSHA", store, 6, "stock", lock, *others, *change)
             assert reply == ["stored", "1", "1"], reply
     return server.count() // CYCLES
 

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use leasehold::testing::Server; // Requires the `testing` feature.
-use leasehold::{Client, Result}; // `SharedValue` requires the `serde` feature.
+use leasehold::{Client, ErrorKind, Result}; // `SharedValue` requires the `serde` feature.
 use serde::{Deserialize, Serialize};
 
 const WORKERS: usize = 3;
@@ -23,31 +23,43 @@ const CHECKPOINT: &str = "batch:2026-03-01:checkpoint";
 const FINISHED: &str = "batch:2026-03-01:finished";
 
 /// The result and the position are written together, so no row is counted twice.
+///
+/// An update keeps any field that a later version adds here, if that has `#[serde(default)]`. It
+/// would refuse a new field of a nested struct, so this one is flat.
 #[derive(Default, Deserialize, Serialize)]
 struct Checkpoint {
     next_row: u64,
     sum: u64,
 }
 
+/// Repeats `update` if an operator has changed the value meanwhile, for example to rewind it.
+fn until_stored<R>(update: impl Fn() -> Result<R>) -> Result<R> {
+    loop {
+        match update() {
+            Err(error) if error.kind() == ErrorKind::Changed => continue,
+            result => return result,
+        }
+    }
+}
+
 /// Processes the next row, and returns whether there was one.
 fn step(client: &Client) -> Result<bool> {
-    client
-        .shared_value(CHECKPOINT)
-        .update(|checkpoint: &mut Checkpoint| {
-            if checkpoint.next_row == ROWS {
-                return false;
-            }
-            checkpoint.sum += checkpoint.next_row;
-            checkpoint.next_row += 1;
-            true
-        })
+    let advance = |checkpoint: &mut Checkpoint| {
+        if checkpoint.next_row == ROWS {
+            return false;
+        }
+        checkpoint.sum += checkpoint.next_row;
+        checkpoint.next_row += 1;
+        true
+    };
+    until_stored(|| client.shared_value(CHECKPOINT).update(advance))
 }
 
 fn work(client: &Client, worker: usize) -> Result<()> {
     while step(client)? {}
     // A set rather than a counter, so that a restarted worker does not arrive twice.
     let latch = client.shared_value::<BTreeSet<usize>>(FINISHED);
-    latch.update(|finished| finished.insert(worker))?;
+    until_stored(|| latch.update(|finished| finished.insert(worker)))?;
     Ok(())
 }
 

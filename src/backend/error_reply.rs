@@ -21,6 +21,10 @@ const FORBIDDEN_COMMAND: [&str; 4] = [
     "command is not allowed",
 ];
 
+/// A cluster node's own words for `TRYAGAIN`. Proxies use that code too, and may have forwarded the
+/// request.
+pub(super) const REHASHING: &str = "Multiple keys request during rehashing of slot";
+
 /// What an error reply means.
 #[derive(Clone, Copy)]
 pub(super) enum ErrorReply<'a> {
@@ -34,6 +38,8 @@ pub(super) enum ErrorReply<'a> {
     /// The request works only outside a cluster.
     ClusterNode,
     Migrating,
+    /// A `TRYAGAIN` in other words than [`REHASHING`].
+    TryAgain,
     /// A script deleted a key of a migrating slot and then accessed it again.
     MigratingInScript,
     NeedsPassword,
@@ -76,7 +82,8 @@ impl<'a> ErrorReply<'a> {
             "ASK" => Self::Ask,
             // A cluster client sends keys from several slots only in a user's transaction.
             "CROSSSLOT" => Self::ClusterNode,
-            "TRYAGAIN" => Self::Migrating,
+            "TRYAGAIN" if mentions(&[REHASHING]) => Self::Migrating,
+            "TRYAGAIN" => Self::TryAgain,
             "NOAUTH" => Self::NeedsPassword,
             "WRONGTYPE" => Self::WrongType,
             "OOM" => Self::OutOfMemory,
@@ -119,6 +126,7 @@ impl<'a> ErrorReply<'a> {
             // other reserved keys can leave a lease behind, which nobody relies on, and which
             // expires.
             WrongType => Delivery::NotApplied,
+            TryAgain => Delivery::MaybeApplied,
             // These can stop a script halfway, and it keeps the effects of its earlier commands.
             AccessDenied | DeniedKey | ForbiddenCommand | MigratingInScript | Unrecognized => {
                 Delivery::MaybeApplied

@@ -38,6 +38,12 @@ pub(crate) trait Command: Clone + Send + 'static {
     /// Whether the command may be resent although the first copy may still arrive later.
     fn is_retry_safe(&self) -> bool;
 
+    /// Whether the script cannot fail once it has written, so that a denied command proves that it
+    /// has not.
+    fn is_all_or_nothing(&self) -> bool {
+        false
+    }
+
     /// Whether `reply` to a retry could equally be the result of a successful first attempt.
     fn is_ambiguous_after_retry(&self, _reply: &Self::Reply) -> bool {
         false

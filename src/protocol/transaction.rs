@@ -13,6 +13,7 @@
 
 use std::any::type_name;
 use std::sync::Arc;
+use std::time::Instant;
 
 use redis::{
     Arg, Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value, from_redis_value_ref,
@@ -53,8 +54,39 @@ pub(crate) struct Fence {
     pub(crate) owner: Owner,
 }
 
+/// What a shared value must still hold when an update writes it. Its lock does not stop another
+/// program from writing it.
+#[derive(Clone)]
+pub(crate) struct Expected {
+    pub(crate) key: Arc<str>,
+    /// `None` if there was no value.
+    pub(crate) data: Option<Arc<Vec<u8>>>,
+    /// From when on a value that is gone counts as expired, rather than as deleted.
+    pub(crate) may_expire_from: Option<Instant>,
+}
+
+impl Expected {
+    pub(super) fn may_be_missing(&self) -> bool {
+        self.data.is_none() || self.may_expire_from.is_some_and(|at| Instant::now() >= at)
+    }
+
+    fn is_met_by(&self, reply: &Value) -> bool {
+        match reply {
+            Value::BulkString(stored) => self.data.as_deref() == Some(stored),
+            Value::Nil => self.may_be_missing(),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn unmet() -> Error {
+        let message = "the value has changed during the update, so nothing was written";
+        Error::new(ErrorKind::Changed, message)
+    }
+}
+
 pub(crate) struct Transaction<'a> {
     fences: Vec<Fence>,
+    expected: Option<&'a Expected>,
     pipeline: &'a Pipeline,
 }
 
@@ -63,7 +95,16 @@ impl<'a> Transaction<'a> {
         for command in pipeline.cmd_iter() {
             check_command(command, &fences)?;
         }
-        Ok(Self { fences, pipeline })
+        Ok(Self {
+            fences,
+            expected: None,
+            pipeline,
+        })
+    }
+
+    /// Makes the commit depend on a shared value too.
+    pub(crate) fn expecting(self, expected: Option<&'a Expected>) -> Self {
+        Self { expected, ..self }
     }
 
     /// Returns the keys of the first lock, which select the node.
@@ -93,7 +134,20 @@ impl<'a> Transaction<'a> {
                 requests.cmd("ZSCORE").arg(&*keys.lock).arg(owner);
             }
         }
+        if let Some(Expected { key, .. }) = self.expected {
+            // A `WATCH` covers only what follows it, so the value has to be read again. A script
+            // could return a digest instead, but hashing a long value would stall the server.
+            requests.cmd("WATCH").arg(&**key).get(&**key);
+        }
         requests.cmd("MULTI");
+    }
+
+    /// Whether the replies to [`prepare`](Self::prepare) show another value than the expected one.
+    pub(crate) fn has_value_changed(&self, replies: &[Value]) -> bool {
+        // Only the reply to `MULTI` follows the value.
+        let stored = &replies[replies.len() - 2];
+        self.expected
+            .is_some_and(|expected| !expected.is_met_by(stored))
     }
 
     /// Returns the index of a fence that the replies to [`prepare`](Self::prepare) do not confirm.

@@ -16,12 +16,15 @@ use super::lua;
 use super::record::{Mode, Owner};
 use super::reply::{is_mutex_value, split_status, word};
 use super::script::Invocation;
+use super::transaction::Expected;
 use crate::error::{Error, ErrorKind, Result};
 
-/// The longest value that passes through a script.
+/// The longest value that passes through a script. `value/store.lua` must agree.
 pub(crate) const MAX_INLINE_LEN: usize = 16 << 10;
 /// How much of a value tells it from a mutex, whose own is always shorter.
 pub(crate) const MUTEX_PREFIX_LEN: usize = 64;
+/// How much of a client's ID tells its receipt from those of the others.
+const CLIENT_ID_LEN: usize = 10;
 
 /// Asks for the lock of the shared value at `key`, and for the value if it is short enough.
 #[derive(Clone, Debug)]
@@ -81,12 +84,16 @@ impl Expiry {
 }
 
 impl Change {
-    /// Whether [`Store`] can make this change.
-    pub(crate) fn fits_in_script(&self) -> bool {
-        match self {
-            Self::Set { json, .. } => json.len() <= MAX_INLINE_LEN,
-            Self::Delete => true,
-        }
+    /// Whether [`Store`] can make this change to the `expected` value.
+    pub(crate) fn fits_in_script(&self, expected: Option<&Expected>) -> bool {
+        let new = match self {
+            Self::Set { json, .. } => Some(json),
+            Self::Delete => None,
+        };
+        let old = expected.and_then(|expected| expected.data.as_ref());
+        new.into_iter()
+            .chain(old)
+            .all(|json| json.len() <= MAX_INLINE_LEN)
     }
 
     /// Returns the same change for a transaction. Its one reply is `true` if a deleted value existed.
@@ -113,8 +120,12 @@ impl Change {
 pub(crate) struct Store {
     pub(crate) keys: Arc<Keys>,
     pub(crate) owner: Owner,
+    /// Ends with the client's random ID.
+    pub(crate) client: Arc<str>,
     pub(crate) key: Arc<str>,
     pub(crate) change: Change,
+    /// `None` if the change does not depend on the old value.
+    pub(crate) expected: Option<Expected>,
     /// Set while a cluster migrates the slot, when a script can use only keys that exist. It then
     /// leaves no receipt either.
     pub(crate) keeps_lock: bool,
@@ -129,6 +140,8 @@ pub(crate) enum StoreReply {
     },
     /// The key holds a mutex of the same name.
     Mutex,
+    /// The key does not hold the expected value.
+    Changed,
     NotHeld,
 }
 
@@ -149,6 +162,7 @@ impl FromRedisValue for StoreReply {
         }
         match word(&value) {
             Some(b"mutex") => Ok(Self::Mutex),
+            Some(b"changed") => Ok(Self::Changed),
             Some(b"not_held") => Ok(Self::NotHeld),
             _ => Err("unknown status".into()),
         }
@@ -164,11 +178,19 @@ impl Command for Store {
 
     fn invocation(&self) -> Invocation {
         let mut keys = self.keys.all();
-        keys.insert(1, &self.key);
+        keys.insert(0, &self.key);
         if self.keeps_lock {
             keys.truncate(2);
         }
-        let call = lua::VALUE_STORE.with_keys(&keys).arg(self.owner);
+        let client = &self.client[self.client.len() - CLIENT_ID_LEN..];
+        let call = lua::VALUE_STORE
+            .with_keys(&keys)
+            .arg(self.owner)
+            .arg(client);
+        let call = match &self.expected {
+            Some(expected) => call.arg(digest(expected)).arg(expected.may_be_missing()),
+            None => call.arg("none").arg(false),
+        };
         match &self.change {
             Change::Set { json, expiry } => call.arg(&**json).arg(expiry.options()),
             Change::Delete => call,
@@ -181,7 +203,11 @@ impl Command for Store {
         !self.keeps_lock
     }
 
-    /// The receipt of the first attempt may have been pushed out by later writes.
+    fn is_all_or_nothing(&self) -> bool {
+        true
+    }
+
+    /// The first attempt may still arrive, or other clients may have pushed its receipt out.
     fn is_ambiguous_after_retry(&self, reply: &StoreReply) -> bool {
         !reply.is_stored()
     }
@@ -195,6 +221,25 @@ impl Command for Store {
     fn is_durable(&self) -> bool {
         true
     }
+}
+
+/// Returns what the script compares with, which saves sending the old value back. No value has the
+/// empty digest.
+fn digest(expected: &Expected) -> String {
+    let sha1 = |data: &Arc<Vec<u8>>| sha1_smol::Sha1::from(&**data).digest().to_string();
+    expected.data.as_ref().map(sha1).unwrap_or_default()
+}
+
+/// Returns a request whose reply is the holder of the lock with `keys`, as seen from the server that
+/// has the value at `key`. A proxy routes a script by its first key.
+pub(crate) fn holder_beside(key: &str, keys: &Keys) -> Vec<u8> {
+    let mut request = redis::cmd("EVAL");
+    request.arg("return redis.call('GET', KEYS[2])");
+    request
+        .arg(2)
+        .arg(key)
+        .arg(&*keys.lock)
+        .get_packed_command()
 }
 
 /// Fails if what is `stored` at the `key` of a shared value looks like a mutex.

@@ -58,6 +58,8 @@ pub(crate) use client::{ClientHandle, ClientInner, Settings};
 pub(crate) use guard::RawGuard;
 pub(crate) use guard::reentrant::ReentrantGuard;
 pub(crate) use guard::transaction::transaction;
+#[cfg(feature = "serde")]
+pub(crate) use guard::transaction::transaction_if;
 pub(crate) use lease::Starter;
 pub use lease::{Lease, Predecessor};
 pub use request::Admission;

@@ -8,8 +8,6 @@ mod semaphore;
 
 mod fair_mutex;
 mod guard;
-#[cfg(feature = "serde")]
-mod json_limits;
 mod multi_mutex;
 mod sendable;
 #[cfg(feature = "serde")]

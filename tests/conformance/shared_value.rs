@@ -1,6 +1,8 @@
 //! `SharedValue` on every topology that supports it.
 
+mod other_writers;
 mod store;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -214,7 +216,7 @@ fn failing_or_panicking_closure_leaves_the_value_unchanged(servers: impl Topolog
 }
 
 #[apply(deployments)]
-fn only_a_change_is_written_and_it_drops_unknown_fields(servers: impl Topology) -> TestResult {
+fn only_a_change_is_written(servers: impl Topology) -> TestResult {
     let stock = value::<Stock>(&servers);
     stock.update(|_| ())?;
     assert_eq!(stored(&servers), None);
@@ -224,7 +226,10 @@ fn only_a_change_is_written_and_it_drops_unknown_fields(servers: impl Topology) 
     stock.update(|stock| stock.available = 3)?;
     assert_eq!(stored(&servers).unwrap(), json);
     stock.update(|stock| stock.available = 2)?;
-    assert_eq!(stored(&servers).unwrap(), r#"{"available":2}"#);
+    assert_eq!(
+        stored(&servers).unwrap(),
+        r#"{"available":2,"origin":"Assam"}"#
+    );
     Ok(())
 }
 
@@ -524,6 +529,7 @@ fn standalone_mutex_of_the_same_name_is_a_key_conflict() -> TestResult {
         value.get().map(drop),
         increment(&value).map(drop),
         value.set(&1),
+        self::value(&servers).set(&long_text()),
         value.remove().map(drop),
     ] {
         let error = assert_err(result, ErrorKind::KeyConflict);
@@ -533,29 +539,22 @@ fn standalone_mutex_of_the_same_name_is_a_key_conflict() -> TestResult {
 }
 
 #[test]
+fn standalone_mutex_that_is_locked_during_a_set_survives() {
+    let servers = Standalone::start();
+    let server = servers.server.clone();
+    let lock = format!("SET {NAME} {} PX 60000", uuid::Uuid::new_v4().simple());
+    let lock = move |request: &Request| is_store(request) && server.query(&lock);
+    servers.proxy.once(lock, Action::DelayReply(ms(0)));
+    assert_err(value::<u32>(&servers).set(&1), KeyConflict);
+}
+
+#[test]
 fn standalone_disabled_command_is_not_a_key_conflict() -> TestResult {
     let server = Server::start_with(["--rename-command", "PTTL", ""])?;
     let value = server.client().shared_value::<u32>(NAME);
     let error = assert_err(increment(&value), Command);
     assert!(error.to_string().contains("PTTL"), "{error}");
     Ok(())
-}
-
-#[test]
-fn standalone_mutex_that_is_locked_during_an_update_survives() -> TestResult {
-    let servers = Standalone::start();
-    let value = value::<u128>(&servers).with_expiry(HOUR);
-    // This has as many digits as an owner ID.
-    value.set(&10_u128.pow(31))?;
-    let mut guard = None;
-    let result = value.update(|count| {
-        servers.query::<()>("PEXPIRE stock 0");
-        guard = Some(servers.client().mutex(NAME).lock().unwrap());
-        *count += 1;
-    });
-    let error = assert_err(result, KeyConflict);
-    assert!(!error.is_indeterminate(), "{error:?}");
-    Ok(guard.unwrap().unlock()?)
 }
 
 #[test]

@@ -1,9 +1,7 @@
 //! A server that may evict keys gets no acquire, and one that does not tell works as any other.
 
-use std::process::{self, Command, Stdio};
-
 use leasehold::inspect::Severity;
-use leasehold::testing::{Port, age_connections};
+use leasehold::testing::age_connections;
 use rstest::rstest;
 use test_support::prelude::*;
 
@@ -265,53 +263,5 @@ fn doctor_reports_the_refusal_and_still_tries_a_lock(#[case] servers: impl Topol
         assert_eq!(finding.remedy.contains("allow_eviction"), !is_allowed);
         assert!(servers.proxy().count(is_acquire) > 0);
     }
-    Ok(())
-}
-
-struct Twemproxy(process::Child);
-
-impl Drop for Twemproxy {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
-/// twemproxy hangs up on a command that it does not know.
-#[test]
-#[ignore = "long level"]
-fn locks_and_jobs_work_through_twemproxy() -> TestResult {
-    let server = Server::start()?;
-    let (port, statistics) = (Port::reserve()?, Port::reserve()?);
-    let directory = tempfile::tempdir()?;
-    let path = directory.path().join("nutcracker.yml");
-    let config = format!(
-        "locks:\n  listen: 127.0.0.1:{}\n  redis: true\n  servers:\n    - 127.0.0.1:{}:1\n",
-        port.number(),
-        server.port()
-    );
-    std::fs::write(&path, config)?;
-    let mut command = Command::new("nutcracker");
-    command.arg("-c").arg(&path).stderr(Stdio::null());
-    // Debian's build fails without its log directory.
-    command.args(["-o", "/dev/null"]);
-    command.args(["-a", "127.0.0.1", "-s", &statistics.number().to_string()]);
-    let Ok(_proxy) = command.spawn().map(Twemproxy) else {
-        skip("requires nutcracker");
-        return Ok(());
-    };
-    let url = format!("redis://127.0.0.1:{}", port.number());
-    eventually("the proxy listens", || Client::connect(&url).is_ok());
-
-    Client::open(&url)?.mutex("job").try_lock()?.unlock()?;
-    let client = Client::open(&url)?;
-    try_each(0..20, |_| {
-        Ok(client.fair_mutex("job").try_lock_for(TIMEOUT)?.unlock()?)
-    })?;
-    assert!(
-        client
-            .job("task")
-            .run(|_| Ok::<_, leasehold::Error>(()))?
-            .is_some()
-    );
     Ok(())
 }

@@ -41,3 +41,4 @@ mod split_brain;
 mod test_server;
 mod tls;
 mod transaction_connections;
+mod twemproxy;

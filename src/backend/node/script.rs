@@ -134,6 +134,9 @@ fn parse_reply<C: Command>(
             failure.error = failure.error.with_suffix(&suffix);
             Err(failure)
         }
+        Err(failure) if failure.cause == Cause::Forbidden && command.is_all_or_nothing() => {
+            Err(failure.with_delivery(Delivery::NotApplied))
+        }
         Err(failure) => Err(failure),
     }
 }

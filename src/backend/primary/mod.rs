@@ -153,6 +153,15 @@ impl Primaries {
         }
     }
 
+    /// Returns the node if it may be a proxy that spreads keys over servers. Those refuse `INFO`.
+    #[cfg(feature = "serde")]
+    pub(crate) fn possible_proxy(&self) -> Option<&Node> {
+        match self {
+            Self::Standalone(node) if node.refuses_info() => Some(node),
+            _ => None,
+        }
+    }
+
     /// Whether this client would follow a failover.
     pub(super) fn fails_over(&self) -> bool {
         !matches!(self, Self::Standalone(_))

@@ -16,8 +16,11 @@ use super::RawGuard;
 use super::transaction::{end_leases, pause};
 use super::verdict::interpret;
 use crate::backend::{Backend, Budget, Cause, Failure, Hazard};
-use crate::error::{Delivery, ErrorKind, LossReason, Result};
-use crate::protocol::{Change, Command, Ownership, Store, StoreReply, StoredValue, mutex_conflict};
+use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
+use crate::protocol::{
+    Change, Command, Expected, Owner, Ownership, Store, StoreReply, StoredValue, holder_beside,
+    mutex_conflict,
+};
 use crate::timing::{Backoff, POLL_INTERVAL, RETRY_DELAY};
 
 impl RawGuard {
@@ -26,15 +29,48 @@ impl RawGuard {
         self.lease.state.acquisition.value.as_ref()
     }
 
-    /// Applies `change` to the shared value at `key`, and releases the lock. Returns whether a
-    /// deleted value existed.
-    pub(crate) fn store(self, key: Arc<str>, change: Change) -> Result<bool> {
+    /// Whether [`check_shard`](Self::check_shard) could fail.
+    pub(crate) fn may_be_behind_shards(&self) -> bool {
+        let primaries = self.client.backend.primaries();
+        primaries.is_ok_and(|it| it.possible_proxy().is_some())
+    }
+
+    /// Fails if a proxy keeps the value at `key` on another server than its lock, because it ignores
+    /// hash tags. The lock's scripts would then see a value that nobody else does.
+    pub(crate) fn check_shard(&self, key: &str, budget: Budget) -> Result<()> {
+        let Some(node) = self.client.backend.primaries()?.possible_proxy() else {
+            return Ok(());
+        };
+        let holder = node.query(&holder_beside(key, self.lease.keys()), budget)?;
+        let holder = redis::from_redis_value::<String>(holder).unwrap_or_default();
+        if Owner::parse(&holder) == Some(self.lease.state.owner()) {
+            return Ok(());
+        }
+        self.lease.verify()?;
+        let message = format!(
+            "{} keeps the value and its lock on different servers",
+            node.address()
+        );
+        let hint = "enable hash tags in the proxy, such as hash_tag: \"{}\" in twemproxy";
+        Err(Error::new(ErrorKind::Unsupported, message).with_hint(hint))
+    }
+
+    /// Applies `change` to the shared value at `key` if that is as `expected`, and releases the
+    /// lock. Returns whether a deleted value existed.
+    pub(crate) fn store(
+        self,
+        key: Arc<str>,
+        change: Change,
+        expected: Option<Expected>,
+    ) -> Result<bool> {
         let lease = self.lease.clone();
         let command = Store {
             keys: lease.keys().clone(),
             owner: lease.state.owner(),
+            client: self.client.backend.subscription.channel(),
             key,
             change,
+            expected,
             keeps_lock: false,
         };
         lease.state.has_sent_store.store(true, Ordering::Relaxed);
@@ -55,6 +91,7 @@ impl RawGuard {
                 Ok(existed)
             }
             StoreReply::Mutex => Err(mutex_conflict(&command.key)),
+            StoreReply::Changed => Err(Expected::unmet()),
             StoreReply::NotHeld => {
                 self.lease.check_promptly()?;
                 Err(self.lease.state.lose(LossReason::Revoked))
@@ -88,8 +125,7 @@ impl RawGuard {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
-            // The script cannot fail once it has written, so a denied command precedes the write.
-            if failure.delivery == Delivery::MaybeApplied && failure.cause != Cause::Forbidden {
+            if failure.delivery == Delivery::MaybeApplied {
                 return self.settle(command, failure, give_up_at);
             }
             if !failure.is_transient() || Instant::now() >= give_up_at {
@@ -136,8 +172,8 @@ impl RawGuard {
         let is_unreplicated = |failure: &Failure| failure.error.kind() == ErrorKind::Replication;
         loop {
             // A stalled server runs the first copy as soon as it resumes. The next one should be
-            // waiting for it by then, before other writes push the receipt out. The same goes for
-            // a stalled replica, which holds up those writes.
+            // waiting for it by then, before other clients push the receipt out. The same goes for
+            // a stalled replica, which holds up their writes.
             let mut retry_at = Instant::now();
             if failure.cause != Cause::TimedOut && !is_unreplicated(&failure) {
                 retry_at += backoff.next_pause(retry_at, None);

@@ -7,7 +7,7 @@ use redis::{FromRedisValue, Pipeline};
 
 use crate::backend::{Commit, Failure, RoundTrips};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
-use crate::protocol::{Fence, Transaction};
+use crate::protocol::{Expected, Fence, Transaction};
 use crate::raw::lease::{Lease, LeaseState};
 use crate::timing::{Backoff, POLL_INTERVAL, RETRY_DELAY};
 use crate::util::signal::Signal;
@@ -22,18 +22,31 @@ use crate::util::signal::Signal;
 /// 2. Thread B drops the guard, and hands the lock off to thread C.
 /// 3. The server finds the owner ID that A expects, and commits during C's critical section.
 pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
+    transaction_if(leases, None, pipeline)
+}
+
+/// Like [`transaction`], but also only if a shared value is as `expected`.
+pub(crate) fn transaction_if<T: FromRedisValue>(
+    leases: &[&Lease],
+    expected: Option<&Expected>,
+    pipeline: &Pipeline,
+) -> Result<T> {
     let first = leases[0];
-    let result = commit(leases, pipeline);
+    let result = commit(leases, expected, pipeline);
     first.delay_error(result.map_err(|error| error.or_about(first.subject())))
 }
 
-fn commit<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
+fn commit<T: FromRedisValue>(
+    leases: &[&Lease],
+    expected: Option<&Expected>,
+    pipeline: &Pipeline,
+) -> Result<T> {
     let first = &leases[0].state;
     let fences = leases.iter().map(|lease| Fence {
         keys: lease.state.request.keys.clone(),
         owner: lease.state.owner(),
     });
-    let transaction = Transaction::new(fences.collect(), pipeline)?;
+    let transaction = Transaction::new(fences.collect(), pipeline)?.expecting(expected);
     let backend = first.backend()?;
     let primaries = backend.primaries().map_err(|_| {
         Error::new(
@@ -73,6 +86,7 @@ fn commit<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T
             Ok(Commit::NotHeld(index)) => {
                 return Err(leases[index].state.lose(LossReason::Revoked));
             }
+            Ok(Commit::Changed) => return Err(Expected::unmet()),
             // The transaction watches the lock keys, so even a renewal aborts it. If a lock was
             // lost instead, the next attempt finds out.
             Ok(Commit::Aborted) => {

@@ -24,28 +24,143 @@ fn lost_or_repeated_message_is_harmless(servers: impl Topology) -> TestResult {
     Ok(())
 }
 
-/// Increments the value, and has a rival do so `count` times before the write is resent.
-fn increment_with_late_retry(servers: &Standalone, count: u32) -> Result<u32> {
+/// Increments the value. Before the write is resent, each of `clients` does so `count` times.
+fn increment_with_late_retry(servers: &Standalone, clients: usize, count: u32) -> Result<u32> {
     load_scripts(&mut servers.connection(), &["value/"]);
-    let rival = rival(servers);
+    let url = servers.server.url();
     let lost = servers.proxy.once(is_store, Action::DisconnectBeforeReply);
-    let overtake = move |request: &Request| {
-        is_store(request) && lost.hits() == 1 && (0..count).all(|_| increment(&rival).is_ok())
+    let write = move |_| {
+        let rival = client_with_long_timeouts(Client::builder().url(&url)).shared_value(NAME);
+        (0..count).all(|_| increment(&rival).is_ok())
     };
+    let overtake =
+        move |request: &Request| is_store(request) && lost.hits() == 1 && (0..clients).all(&write);
     servers.proxy.once(overtake, Action::DelayReply(ms(0)));
     increment(&value(servers))
 }
 
 #[test]
+fn retry_finds_its_receipt_however_often_a_rival_has_written() -> TestResult {
+    let servers = Standalone::start();
+    assert_eq!(increment_with_late_retry(&servers, 2, 100)?, 1);
+    assert_eq!(rival(&servers).get()?, 201);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long level"]
 fn retry_spares_later_writes_and_never_reports_an_applied_one_as_failed() -> TestResult {
     let servers = Standalone::start();
-    assert_eq!(increment_with_late_retry(&servers, 31)?, 1);
-    assert_eq!(rival(&servers).get()?, 32);
+    assert_eq!(increment_with_late_retry(&servers, 127, 1)?, 1);
+    assert_eq!(rival(&servers).get()?, 128);
 
     // These push the receipt out.
-    let error = assert_err(increment_with_late_retry(&servers, 32), Indeterminate);
+    let error = assert_err(increment_with_late_retry(&servers, 128, 1), Indeterminate);
     assert!(!error.is_retryable(), "{error:?}");
-    assert_eq!(rival(&servers).get()?, 65);
+    assert_eq!(rival(&servers).get()?, 257);
+    let receipts: String = servers.query(&format!("HGET {LOCK_KEY}:record receipts"));
+    assert_eq!(receipts.split_whitespace().count(), 128);
+    Ok(())
+}
+
+fn update_and_report() -> TestResult {
+    let value = Client::open(&child_args()[0])?.shared_value::<u32>(NAME);
+    send_line(format!("{:?}", error_kind(increment(&value))));
+    Ok(())
+}
+entry_point!(update_and_report);
+
+#[rstest]
+#[case::link(secs(3), false)]
+#[case::process(secs(5), true)]
+#[ignore = "long level"]
+fn stall_after_the_write_ends_in_success_beside_busy_rivals(
+    #[case] stall: Duration,
+    #[case] is_paused: bool,
+) -> TestResult {
+    let servers = Standalone::start();
+    load_scripts(&mut servers.connection(), &["value/"]);
+    let applied = servers.proxy.once(is_store, Action::DropReply);
+    let mut child = Child::builder(update_and_report)
+        .arg(servers.proxy.url())
+        .spawn();
+    assert!(applied.wait_hit(TIMEOUT));
+    servers.proxy.black_hole(true);
+    if is_paused {
+        child.pause();
+    }
+    let count = 500 * stall.as_secs() as u32;
+    let (elapsed, ()) = timed(|| {
+        for_each(0..4, |_| {
+            let rival = rival(&servers);
+            for _ in 0..count / 4 {
+                increment(&rival).unwrap();
+            }
+        });
+    });
+    thread::sleep(stall.saturating_sub(elapsed));
+    servers.proxy.black_hole(false);
+    if is_paused {
+        child.resume();
+    }
+    assert_eq!(child.recv_line(TIMEOUT), "None");
+    assert_eq!(rival(&servers).get()?, count + 1);
+    Ok(())
+}
+
+const DENIED: &str = "-NOPERM this user has no permissions to run this command";
+
+#[test]
+fn denied_wait_does_not_disown_the_write() -> TestResult {
+    let servers = Replicated::start();
+    let value = value::<u32>(&servers);
+    let result = value.update(|count| {
+        *count += 1;
+        servers.proxy().always(named("WAIT"), reply_with(DENIED));
+    });
+    assert!(result.unwrap_err().is_indeterminate());
+    assert_eq!(stored(&servers).unwrap(), "1");
+    Ok(())
+}
+
+#[test]
+fn denied_resend_does_not_disown_the_write() {
+    let servers = Standalone::start();
+    load_scripts(&mut servers.connection(), &["value/"]);
+    servers.proxy.once(is_store, Action::DisconnectBeforeReply);
+    servers.proxy.always(is_store, reply_with(DENIED));
+    assert_err(increment(&value(&servers)), Indeterminate);
+    assert_eq!(stored(&servers).unwrap(), "1");
+}
+
+#[test]
+fn denied_first_attempt_is_a_definite_failure() {
+    let servers = Standalone::start();
+    let result = value::<u32>(&servers).update(|count| {
+        *count += 1;
+        servers.query::<()>("ACL SETUSER default -set");
+    });
+    assert!(!assert_err(result, Unsupported).is_indeterminate());
+    assert_eq!(stored(&servers), None);
+}
+
+/// If the client took this for a refusal, it would renew a lease that the script has released.
+#[test]
+fn proxy_that_forwards_the_write_and_says_to_try_again_causes_no_loss() -> TestResult {
+    let servers = Standalone::start();
+    load_scripts(&mut servers.connection(), &["value/"]);
+    let value = servers.client_with_ttl(secs(3)).shared_value::<u32>(NAME);
+    let refusals = servers
+        .proxy
+        .always(is_store, reply_with("-TRYAGAIN later"));
+    let update = thread::spawn(move || increment(&value));
+    eventually("a renewal would be overdue", || {
+        refusals.hits() >= 6 || update.is_finished()
+    });
+    refusals.remove();
+    let result = join_thread(update);
+    assert!(result.is_ok() || result.is_err_and(|it| it.is_indeterminate()));
+    assert_eq!(stored(&servers).unwrap(), "1");
     Ok(())
 }
 
@@ -227,20 +342,6 @@ fn long_value_delays_no_other_lock(#[values("GET", "SET")] command: &'static str
     assert!(!update.is_finished());
     transfer.remove();
     Ok(join_thread(update)?)
-}
-
-#[test]
-fn long_write_spares_a_mutex_of_the_same_name() -> TestResult {
-    let servers = Standalone::start();
-    let value = value::<String>(&servers);
-    let mut guard = None;
-    let result = value.update(|text| {
-        guard = Some(servers.client().mutex(NAME).lock().unwrap());
-        *text = long_text();
-    });
-    assert_err(result, KeyConflict);
-    assert_err(value.set(&long_text()), KeyConflict);
-    Ok(guard.unwrap().unlock()?)
 }
 
 #[rstest]

@@ -106,8 +106,8 @@ impl Node {
             // Connecting has failed, and `prepared` says why.
             Err(closed) => return Err(prepared.err().unwrap_or(closed)),
         };
-        let result = prepared.and_then(|broken_fence| match broken_fence {
-            Some(index) => Ok((Commit::NotHeld(index), None)),
+        let result = prepared.and_then(|refusal| match refusal {
+            Some(refusal) => Ok((refusal, None)),
             None => self.commit(connection, transaction, timeout, budget),
         });
         finish(connection, result, budget)
@@ -175,13 +175,13 @@ impl Node {
     }
 }
 
-/// Makes the first round trip. Returns the index of a fence that does not hold.
+/// Makes the first round trip. Returns how the attempt ends, unless it may commit.
 fn prepare(
     connection: &mut Connection,
     transaction: &Transaction,
     replicas: &Arc<Replicas>,
     budget: Budget,
-) -> Result<Option<usize>, Failure> {
+) -> Result<Option<Commit>, Failure> {
     if !transaction.is_read() && !honors_watch(connection, transaction.keys(), budget)? {
         return Err(ignored_watch(&connection.address()).into());
     }
@@ -211,10 +211,10 @@ fn read(
     transaction.commit(&mut commands);
     let mut replies = connection.send_pipeline(&commands, budget)?;
     let second_half = replies.split_off(first_half);
-    let broken_fence = check_fences(connection, transaction, &replies)?;
+    let refusal = check_fences(connection, transaction, &replies)?;
     // This comes first, because a proxy that drops commands may misreport the fences too.
     let commit = interpret_commit(connection, transaction, second_half)?;
-    Ok((broken_fence.map_or(commit, Commit::NotHeld), None))
+    Ok((refusal.unwrap_or(commit), None))
 }
 
 /// Leaves `connection` fit for the next request or closes it, and seals the `result`.
@@ -229,7 +229,7 @@ fn finish(
         // A late reply to `EXEC` may be pending.
         Err(failure) if failure.delivery == Delivery::MaybeApplied => connection.close(),
         // The attempt may have stopped between `MULTI` and `EXEC`.
-        Ok((Commit::NotHeld(_), _)) | Err(_) => connection.reset(budget),
+        Ok((Commit::NotHeld(_) | Commit::Changed, _)) | Err(_) => connection.reset(budget),
     }
     result.map(|(commit, acks)| Reply::new(commit, connection.term(), acks, budget))
 }

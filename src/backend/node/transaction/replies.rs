@@ -4,6 +4,7 @@ use redis::{RedisError, ServerError, Value};
 
 use crate::backend::classify::{MIGRATION_HINT, dropped_commands};
 use crate::backend::connection::Connection;
+use crate::backend::error_reply::REHASHING;
 use crate::backend::failure::{Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::{Keys, Transaction};
@@ -18,6 +19,8 @@ pub(crate) enum Commit {
     Aborted,
     /// The fence with this index does not hold.
     NotHeld(usize),
+    /// The shared value is not the expected one.
+    Changed,
 }
 
 /// Interprets the `replies` to the second half.
@@ -71,18 +74,17 @@ fn proves_abort(error: &ServerError) -> bool {
     let details = error.details().unwrap_or("");
     match error.code() {
         "EXECABORT" | "MOVED" | "ASK" | "CROSSSLOT" | "NOPERM" => true,
-        // Proxies use this code too, so only a cluster node's own words count.
-        "TRYAGAIN" => details == "Multiple keys request during rehashing of slot",
+        "TRYAGAIN" => details == REHASHING,
         _ => details.starts_with("unknown command"),
     }
 }
 
-/// Interprets the `replies` to the first half. Returns the index of a fence that does not hold.
+/// Interprets the `replies` to the first half. Returns how the attempt ends, unless it may commit.
 pub(super) fn check_fences(
     connection: &mut Connection,
     transaction: &Transaction,
     replies: &[Value],
-) -> Result<Option<usize>, Failure> {
+) -> Result<Option<Commit>, Failure> {
     for reply in replies {
         // A lock key of the wrong type is simply not held.
         if let Value::ServerError(error) = reply
@@ -95,7 +97,12 @@ pub(super) fn check_fences(
             ));
         }
     }
-    Ok(transaction.broken_fence(replies))
+    if let Some(index) = transaction.broken_fence(replies) {
+        return Ok(Some(Commit::NotHeld(index)));
+    }
+    Ok(transaction
+        .has_value_changed(replies)
+        .then_some(Commit::Changed))
 }
 
 /// Classifies an error reply that prevented a commit under the lock with `keys`.

@@ -1,40 +1,53 @@
 -- Writes or deletes a shared value if its lock is held, and releases the lock.
 --
--- Replies with 'not_held' or 'mutex', which change nothing, or with {'stored', whether a deleted
--- value existed, whether the lock is released}.
-local lock, key = KEYS[1], KEYS[2]
+-- Replies with 'not_held', 'changed' or 'mutex', which change nothing, or with {'stored', whether a
+-- deleted value existed, whether the lock is released}.
+--
+-- The value's key comes first, because a proxy routes by that one. If it keeps the lock on another
+-- server, this then writes nothing, instead of a copy that no reader would find.
+local key, lock = KEYS[1], KEYS[2]
 -- These are omitted during a slot migration. The script then only writes.
 local record, waiters, queue_key, wake = KEYS[3], KEYS[4], KEYS[5], KEYS[6]
-local owner = ARGV[1]
-local FIRST_OF_SET = 2 -- from here on, the arguments of SET after the key, or none to delete it
+local owner, client = ARGV[1], ARGV[2]
+-- The SHA-1 of what an update has read. `set` and `remove` have read nothing.
+local digest = ARGV[3] ~= 'none' and ARGV[3]
+local may_be_missing = ARGV[4] == '1'
+local FIRST_OF_SET = 5 -- from here on, the arguments of SET after the key, or none to delete it
 
--- The record's field `stored` has a *receipt* for each of the latest writes, newest first. Without
--- it, a request that is resent after a stall could not tell its own release from a lost lock. A
--- receipt is the end of an owner ID, and then '+', or '-' if there was nothing to delete.
-local RECEIPT_ID_LENGTH = 15
-local MAX_RECEIPTS = 32
+-- The record's field `receipts` has a *receipt* for each client's latest write, newest first.
+-- Without it, a request that is resent after a stall could not tell its own release from a lost
+-- lock. A receipt is a space, the client's ID, the end of the owner ID, and then '+', or '-' if
+-- there was nothing to delete.
+local MAX_RECEIPTS = 128
+local receipt = ' ' .. client .. string.sub(owner, -15)
+local receipt_length = #receipt + 1
 
 local value = redis.call('GET', lock)
-local past = record and redis.call('HMGET', record, 'stored', 'fencing') or {}
+local past = record and redis.call('HMGET', record, 'receipts', 'fencing') or {}
 local receipts = past[1] or ''
-local receipt_id = string.sub(owner, -RECEIPT_ID_LENGTH)
-if value ~= owner then
-  local sign = string.match(receipts, receipt_id .. '([+-])')
-  if not sign then
-    return 'not_held'
-  end
+local own_at = string.find(receipts, ' ' .. client, 1, true)
+local own = own_at and string.sub(receipts, own_at, own_at + receipt_length - 1)
+if own and string.sub(own, 1, -2) == receipt then
   -- This is a retry. Write anyway, so that WAIT covers the first attempt.
   redis.call('PEXPIRE', record, string.format('%.0f', math.max(redis.call('PTTL', record), 1)))
-  return {'stored', sign == '+' and 1 or 0, 1}
+  return {'stored', string.sub(own, -1) == '+' and 1 or 0, value == owner and 0 or 1}
+end
+if value ~= owner then
+  return 'not_held'
 end
 
--- A mutex of the same name would use this key too. Data of another type may be overwritten.
-local old = redis.pcall('GETRANGE', key, '0', '63')
-if type(old) == 'table' then
-  if not string.find(old.err, '^WRONGTYPE') then
-    return old
+-- An update has read at most 16 KiB, so one more byte shows that the value has grown.
+local old = redis.pcall('GETRANGE', key, '0', digest and '16384' or '63')
+if type(old) == 'table' and not string.find(old.err, '^WRONGTYPE') then
+  return old
+elseif digest then
+  local is_missing = old == '' and redis.call('EXISTS', key) == 0
+  local is_same = type(old) == 'string' and redis.sha1hex(old) == digest
+  if not (is_same or (is_missing and may_be_missing)) then
+    return 'changed'
   end
-elseif #old >= 32 and #old <= 45 then
+elseif type(old) == 'string' and #old >= 32 and #old <= 45 then
+  -- Anything else may be overwritten, but a mutex of the same name would use this key too.
   -- `is_mutex_value` in reply.rs must agree. A number with 32 digits would pass for an owner ID.
   local id = string.match(old, '^reserved (.*)') or string.match(old, '^cooldown (.*)') or old
   if #id == 36 then
@@ -60,9 +73,12 @@ end
 
 -- Redis does not undo a script that fails, so an error from here on must not hide the write.
 local is_ok, is_released = pcall(function()
-  receipts = receipt_id .. (existed == 1 and '+' or '-') .. receipts
-  local max_length = MAX_RECEIPTS * (RECEIPT_ID_LENGTH + 1)
-  redis.call('HSET', record, 'stored', string.sub(receipts, 1, max_length))
+  -- The new receipt replaces the client's own, or else the oldest of a full list.
+  local replaced_at = own_at or (MAX_RECEIPTS - 1) * receipt_length + 1
+  local newer = string.sub(receipts, 1, replaced_at - 1)
+  local older = string.sub(receipts, replaced_at + receipt_length)
+  local sign = existed == 1 and '+' or '-'
+  redis.call('HSET', record, 'receipts', receipt .. sign .. newer .. older)
   local is_uncontended = redis.call('EXISTS', queue_key) == 0
   return is_uncontended and release_uncontended(lock, record, past[2])
 end)

@@ -137,7 +137,7 @@ const JOB_CALLS: &[Call] = &[
 ];
 
 const VALUE: &str = "lock,record,waiters,queue,wake,value";
-const STORE: &str = "lock,value,record,waiters,queue,wake";
+const STORE: &str = "value,lock,record,waiters,queue,wake";
 const STORED: &str = r#"List([Text("stored"), Int(1), Int(1)])"#;
 const VALUE_CALLS: &[Call] = &[
     (
@@ -152,16 +152,16 @@ const VALUE_CALLS: &[Call] = &[
         "b,500,me,channel=c,none,none,64",
         BUSY,
     ),
-    ("value/store", STORE, "a,7,PX,5000", STORED),
+    ("value/store", STORE, "a,x,,1,7,PX,5000", STORED),
     (
         "mutex/acquire",
         VALUE,
         "b,500,me,channel=c,none,none,64",
         GRANTED,
     ),
-    ("value/store", STORE, "b", STORED),
-    ("value/store", STORE, "a,7,PX,5000", STORED),
-    ("value/store", STORE, "c", r#"Text("not_held")"#),
+    ("value/store", STORE, "b,y,none,0", STORED),
+    ("value/store", STORE, "a,x,,1,7,PX,5000", STORED),
+    ("value/store", STORE, "c,z,none,0", r#"Text("not_held")"#),
 ];
 
 const COUNTER: &str = "counter,queue";

@@ -9,7 +9,7 @@ use crate::redis::Redis;
 use crate::server::Server;
 
 const KEYS: &[&str] = &["lock", "record", "waiters", "queue", "wake", "marker"];
-const STORE_KEYS: &[&str] = &["lock", "value", "record", "waiters", "queue", "wake"];
+const STORE_KEYS: &[&str] = &["value", "lock", "record", "waiters", "queue", "wake"];
 const UNCONTENDED: &str = "local is_uncontended = ";
 const CLAIM: &str = "local is_claim = ";
 
@@ -35,7 +35,7 @@ fn mutex_calls() -> BoxedStrategy<Step> {
         4 => call("mutex/acquire", &["ID,500,me", "ID,5000,me,channel=c blocks=shared"]),
         1 => call("mutex/acquire", &["ID,500,me,none,none,TOKEN NOW 500 60000 - owner=c"]),
         4 => call("mutex/release", &["ID", "ID", "ID", "ID,none,100", "ID,cause=panicked"]),
-        2 => call("value/store", &["ID,7,PX,5000", "ID"]),
+        2 => call("value/store", &["ID,x,none,0,7,PX,5000", "ID,y,,1,7", "ID,x,none,0"]),
         1 => call("mutex/renew", &["ID,5000"]),
         1 => call("mutex/rollback", &["ID"]),
         1 => call("mutex/force_unlock", &["ID"]),

@@ -44,7 +44,11 @@ impl Server {
             });
             (name, function.unwrap())
         });
-        lua.globals().set("redis", HashMap::from(api)).unwrap();
+        let mut api = HashMap::from(api);
+        // The scripts only compare digests, so any injective function will do.
+        let digest = lua.create_function(|_, text: String| Ok(format!("sha1:{text}")));
+        api.insert("sha1hex", digest.unwrap());
+        lua.globals().set("redis", api).unwrap();
 
         let mut scripts = HashMap::new();
         let mut is_mutated = false;

@@ -1,25 +1,27 @@
 //! A value in Redis, together with the lock that protects it.
 
-use std::any::type_name;
+mod json;
+mod limits;
+
+use std::fmt;
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use std::{fmt, mem};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::json_limits::{self, Excess, MAX_BYTES, MAX_DEPTH};
+use self::json::Draft;
 use crate::admin::{self, LockInfo};
 use crate::backend::Budget;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, KeyProblem, Result};
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{
-    Change, Expiry, Keys, LockKind, MAX_INLINE_LEN, MUTEX_PREFIX_LEN, StoredValue, ValueSpec,
-    check_not_a_mutex,
+    Change, Expected, Expiry, Keys, LockKind, MAX_INLINE_LEN, MUTEX_PREFIX_LEN, StoredValue,
+    ValueSpec, check_not_a_mutex,
 };
-use crate::raw::{Queueing, RawGuard, RawLock, transaction};
+use crate::raw::{Queueing, RawGuard, RawLock, transaction, transaction_if};
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ClientBuilder, Mutex};
@@ -50,14 +52,41 @@ const NO_KEY: i64 = -2;
 /// The JSON can have up to 512 MiB, which is the limit of a Redis string, and up to 127 levels of
 /// arrays and objects. Every update transfers the whole value, so keep it small.
 ///
-/// A write discards any stored fields that `T` does not have. If different versions of your program
-/// share the value, preserve unknown fields in a `#[serde(flatten)]` map.
-///
 /// Do not give a [`Mutex`] and a value the same name. They would use the same key, so a write could
 /// destroy the mutex. A call that finds the mutex held fails with [`ErrorKind::KeyConflict`].
 ///
 /// Like any data in Redis, a recent write can be lost in a restart or a failover; see
 /// [`ClientBuilder::min_replicas`]. Redlock is not supported.
+///
+/// # Other writers
+///
+/// An operator or another program may write the key without the lock, for example to restock with
+/// `INCRBY`. An update that has read the old value then writes nothing, and fails with
+/// [`ErrorKind::Changed`]. [Repeat it](Self::update#examples), and it sees the new one.
+///
+/// # Changing the type
+///
+/// During a deploy, two versions of your program share the value. An update keeps the fields of the
+/// outermost object that `T` lacks, byte for byte, unless the new value is not an object.
+/// [`set`](Self::set) replaces them too. If a nested object has such a field, the update fails with
+/// [`ErrorKind::InvalidData`] before it calls your closure.
+///
+/// | To | Do this |
+/// |---|---|
+/// | Add a field | Give it `#[serde(default)]`. The old version cannot update a value that has a new nested field or variant, so deploy those before you write them. `skip_serializing_if` holds a field back until then. |
+/// | Rename a field | Keep its stored name with `#[serde(rename)]`. |
+/// | Remove a field | Give it `#[serde(default)]` in every version, and then `#[serde(skip_serializing)]`. Delete it once the value has been rewritten. |
+///
+/// In some places, Serde does not report what it ignores, so an update drops unknown data there:
+///
+/// - inside an enum with `#[serde(tag)]` or `#[serde(untagged)]`,
+/// - in a struct that has a `#[serde(flatten)]` field, and inside that field,
+/// - in a variant that `#[serde(other)]` stands in for,
+/// - anywhere in a value that contains a map with float keys.
+///
+/// `#[serde(deny_unknown_fields)]` on such an enum makes the update fail instead. To carry data
+/// that you do not parse, declare a field of the type `Box<serde_json::value::RawValue>`. A
+/// `serde_json::Value` would round a number that does not fit in 64 bits.
 ///
 /// # Examples
 ///
@@ -88,6 +117,8 @@ pub struct SharedValue<T> {
     /// Stores the value. The lock has keys of its own in the same cluster slot.
     key: Arc<str>,
     expiry: Option<Duration>,
+    /// Set once the value is known to be on the same server as its lock.
+    is_beside_lock: Arc<OnceLock<()>>,
     marker: PhantomData<fn() -> T>,
 }
 
@@ -101,6 +132,7 @@ impl Client {
             key: Keys::qualified(&self.inner.settings.namespace, name).into(),
             raw: RawLock::new(&self.inner, name, LockKind::SharedValue),
             expiry: None,
+            is_beside_lock: Arc::default(),
             marker: PhantomData,
         }
     }
@@ -123,7 +155,8 @@ impl<T> SharedValue<T> {
     /// each update store the current time in it.
     ///
     /// Once the value has expired, it reads as `T::default()` again. If it expires in the middle of
-    /// an update, the update still writes its result, with the new expiry.
+    /// an update, the update still writes its result, with the new expiry. So it does if the key is
+    /// deleted within one [I/O timeout](ClientBuilder::io_timeout) of its expiry.
     ///
     /// Without this option, a write preserves any expiry that the value already has.
     ///
@@ -179,18 +212,41 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// outcome, record an operation ID in the value and look for it in the next update.
     ///
     /// - [`ErrorKind::Lost`] if the lock was lost before the read or the write.
-    /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`. To repair it, call
-    ///   [`set`](Self::set) or [`remove`](Self::remove).
+    /// - [`ErrorKind::Changed`] if [another writer](Self#other-writers) has changed the value.
+    /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or has a nested field that `T`
+    ///   [lacks](Self#changing-the-type).
     /// - [`ErrorKind::InvalidData`] if the new value is [too large or too deep](Self#storage). One
     ///   with more than 512 levels is leaked, because dropping it could overflow the stack.
     /// - [`ErrorKind::InvalidData`] if the new value could not be read back from JSON. For example,
     ///   a NaN becomes `null`, which is not a valid `f64`. In an `Option<f64>`, a NaN causes no
     ///   error and reads back as `None`.
     /// - [`ErrorKind::KeyConflict`] if the key holds a mutex, or something other than a string.
-    /// - [`ErrorKind::Unsupported`] on Redlock, or if the update needs a transaction and a
-    ///   [proxy](crate::guide::servers#proxies) breaks those.
+    /// - [`ErrorKind::Unsupported`] on Redlock, or behind a
+    ///   [proxy](crate::guide::servers#proxies) that ignores hash tags or breaks a transaction that
+    ///   the update needs.
     /// - Any error of [`Mutex::lock`]. A nested update fails with [`ErrorKind::Deadlock`], or times
     ///   out if the client has a [maximum wait](ClientBuilder::max_wait).
+    ///
+    /// # Examples
+    ///
+    /// A sale starts over if an operator has restocked meanwhile:
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use leasehold::ErrorKind;
+    ///
+    /// let stock = client.shared_value::<u32>("stock:tea");
+    /// let sell_one = |stock: &mut u32| stock.checked_sub(1).map(|left| *stock = left).is_some();
+    /// let is_sold = loop {
+    ///     match stock.update(sell_one) {
+    ///         Err(error) if error.kind() == ErrorKind::Changed => continue,
+    ///         result => break result?,
+    ///     }
+    /// };
+    /// assert!(!is_sold);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[doc(alias = "lock")]
     pub fn update<R>(&self, f: impl FnOnce(&mut T) -> R) -> Result<R> {
         self.update_with(Wait::default(), f)
@@ -260,7 +316,6 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         wait: impl Into<Wait>,
         f: impl FnOnce(&mut T) -> Result<R, E>,
     ) -> Result<R, E> {
-        let began_at = Instant::now();
         let guard = self.lock_for_write(MAX_INLINE_LEN, &wait.into())?;
         let (stored, pttl) = match guard.granted_value() {
             Some(StoredValue { pttl: NO_KEY, .. }) => (None, NO_KEY),
@@ -275,28 +330,19 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         if expires_in.is_some() {
             self.check_not_a_mutex(stored.as_deref())?;
         }
-        let mut value = self.decode(stored)?;
-        let before = self.serialize(&value)?;
+        let mut draft = self.named(Draft::open(stored.as_deref()))?;
+        let expected = Expected {
+            key: self.key.clone(),
+            data: stored.map(Arc::new),
+            may_expire_from: expires_in
+                .map(|left| Instant::now() + self.time_until_expiry_counts(left)),
+        };
 
-        let output = f(&mut value)?;
+        let output = f(&mut draft.value)?;
 
-        if let Some(excess) = json_limits::excess(&value) {
-            if excess == Excess::UnsafeDepth {
-                mem::forget(value);
-            }
-            return Err(self.beyond_limit(excess).into());
-        }
-        let after = self.serialize(&value)?;
-        if after != before {
-            self.check_readable(&after)?;
-            // A mutex can have taken the key only if that has been vacant.
-            let has_expired = expires_in.is_some_and(|left| began_at.elapsed() >= left);
-            let may_be_mutex = pttl == NO_KEY || has_expired;
-            self.write(
-                guard,
-                self.change(after, expires_in.is_some()),
-                may_be_mutex,
-            )?;
+        if let Some(json) = self.named(draft.finish())? {
+            let change = self.change(json, expires_in.is_some());
+            self.write(guard, change, Some(expected))?;
         }
         Ok(output)
     }
@@ -308,11 +354,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// Same as [`update`](Self::update), except that any stored data other than a mutex is
     /// overwritten rather than reported.
     pub fn set(&self, value: &T) -> Result<()> {
-        if let Some(excess) = json_limits::excess(value) {
-            return Err(self.beyond_limit(excess));
-        }
-        let json = self.serialize(value)?;
-        self.check_readable(&json)?;
+        let json = self.named(json::encode(value))?;
         self.overwrite(self.change(json, false)).map(drop)
     }
 
@@ -426,8 +468,27 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
             check_duration("expiry", expiry).map_err(|error| error.for_lock(self.name()))?;
         }
         let key = self.key.clone();
-        self.raw
-            .lock(ValueSpec { key, max_len }, Queueing::Local, wait)
+        let guard = self
+            .raw
+            .lock(ValueSpec { key, max_len }, Queueing::Local, wait)?;
+        if guard.may_be_behind_shards() && self.is_beside_lock.get().is_none() {
+            self.raw
+                .retry(wait, |budget| guard.check_shard(&self.key, budget))?;
+            let _ = self.is_beside_lock.set(());
+        }
+        Ok(guard)
+    }
+
+    /// Returns how soon a value that expires in `left` counts as expired if it is gone.
+    ///
+    /// The server cannot tell an expiry from a `DEL`. Without [`with_expiry`](Self::with_expiry),
+    /// the write is skipped after either. With it, the write would undo a `DEL`, so it goes ahead
+    /// only if the value may have expired by the time that it arrives.
+    fn time_until_expiry_counts(&self, left: Duration) -> Duration {
+        match self.expiry {
+            Some(_) => left.saturating_sub(self.raw.client.backend.config.timeouts.io),
+            None => Duration::ZERO,
+        }
     }
 
     fn get_within(&self, budget: Budget) -> Result<T> {
@@ -440,7 +501,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
                         .with_suffix(", or a bare UUID")
                         .with_hint("rename the mutex, or repair the value with set() or remove()")
                 })?;
-                self.decode(stored)
+                self.named(json::decode(stored.as_deref()))
             }
             Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {
                 Err(self.not_a_string())
@@ -480,23 +541,21 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         if let Some(StoredValue { pttl: 0.., data }) = granted {
             self.check_not_a_mutex(data.as_deref())?;
         }
-        let may_be_mutex = granted.is_none();
-        self.write(guard, change, may_be_mutex)
-    }
-
-    /// Applies `change` and releases the lock. Returns whether a deleted value existed.
-    ///
-    /// The script always spares a mutex of the same name. A transaction needs a read for that, and
-    /// makes one only if the key `may_be_mutex`. This catches a mistake in naming, and is best effort.
-    /// Watching the key would close the gap, but any other writer could then abort every attempt.
-    fn write(&self, guard: RawGuard, change: Change, may_be_mutex: bool) -> Result<bool> {
-        if change.fits_in_script() {
-            return guard.store(self.key.clone(), change);
-        }
-        if may_be_mutex {
+        // The script looks for a mutex itself. A transaction does not, so this is only best effort.
+        if granted.is_none() && !change.fits_in_script(None) {
             self.check_key(&guard)?;
         }
-        let (existed,) = transaction(&[guard.lease()], &change.into_pipeline(&self.key))?;
+        self.write(guard, change, None)
+    }
+
+    /// Applies `change` to the `expected` value, and releases the lock. Returns whether a deleted
+    /// value existed.
+    fn write(&self, guard: RawGuard, change: Change, expected: Option<Expected>) -> Result<bool> {
+        if change.fits_in_script(expected.as_ref()) {
+            return guard.store(self.key.clone(), change, expected);
+        }
+        let write = change.into_pipeline(&self.key);
+        let (existed,) = transaction_if(&[guard.lease()], expected.as_ref(), &write)?;
         Ok(existed)
     }
 
@@ -513,61 +572,11 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     }
 
     fn check_not_a_mutex(&self, stored: Option<&[u8]>) -> Result<()> {
-        check_not_a_mutex(&self.key, stored.unwrap_or_default())
-            .map_err(|error| error.for_lock(self.name()))
+        self.named(check_not_a_mutex(&self.key, stored.unwrap_or_default()))
     }
 
-    fn decode(&self, stored: Option<Vec<u8>>) -> Result<T> {
-        let Some(json) = stored else {
-            return Ok(T::default());
-        };
-        serde_json::from_slice(&json).map_err(|error| {
-            let line = error.line();
-            let column = error.column();
-            self.invalid_data("the stored JSON does not parse as")
-                .with_suffix(&format!(" (line {line}, column {column})"))
-                .with_hint("check the type, or repair the value with set() or remove()")
-        })
-    }
-
-    fn serialize(&self, value: &T) -> Result<Vec<u8>> {
-        serde_json::to_vec(value).map_err(|_| {
-            self.invalid_data("JSON cannot represent this")
-                .with_hint("check that map keys are strings or numbers, and that paths are UTF-8")
-        })
-    }
-
-    /// Rejects JSON that would make every later read fail.
-    fn check_readable(&self, json: &[u8]) -> Result<()> {
-        serde_json::from_slice::<T>(json).map(drop).map_err(|_| {
-            let hint = "check for a NaN or an infinity, which JSON cannot represent, and for \
-                        skip_serializing_if without #[serde(default)]";
-            self.invalid_data("the new value's JSON does not parse as")
-                .with_hint(hint)
-        })
-    }
-
-    fn beyond_limit(&self, excess: Excess) -> Error {
-        let (problem, hint) = match excess {
-            Excess::Size => (
-                format!("is larger than {} MiB", MAX_BYTES >> 20),
-                "split the value, or store the data elsewhere and share its location",
-            ),
-            Excess::Depth | Excess::UnsafeDepth => (
-                format!("is nested more than {MAX_DEPTH} levels deep"),
-                "flatten the value, for example by storing a linked list as a Vec",
-            ),
-        };
-        let message = format!("the new value's JSON {problem}");
-        Error::new(ErrorKind::InvalidData, message)
-            .for_lock(self.name())
-            .with_hint(hint)
-    }
-
-    /// Omits serde's error, because that quotes the data, which may be secret.
-    fn invalid_data(&self, problem: &str) -> Error {
-        let message = format!("{problem} `{}`", type_name::<T>());
-        Error::new(ErrorKind::InvalidData, message).for_lock(self.name())
+    fn named<R>(&self, result: Result<R>) -> Result<R> {
+        result.map_err(|error| error.for_lock(self.name()))
     }
 
     fn not_a_string(&self) -> Error {
@@ -582,6 +591,7 @@ impl<T> Clone for SharedValue<T> {
             raw: self.raw.clone(),
             key: self.key.clone(),
             expiry: self.expiry,
+            is_beside_lock: self.is_beside_lock.clone(),
             marker: PhantomData,
         }
     }

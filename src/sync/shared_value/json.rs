@@ -1,0 +1,195 @@
+//! Converts between a shared value and its JSON, without losing what its type does not know.
+//!
+//! The errors omit those of Serde, because these quote the data, which may be secret.
+
+use std::any::type_name;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_ignored::Path;
+use serde_json::value::RawValue;
+
+use super::limits::{self, Excess, MAX_BYTES, MAX_DEPTH};
+use crate::error::{Error, ErrorKind, Result};
+
+/// A value that an update is working on.
+pub(super) struct Draft<T> {
+    pub(super) value: T,
+    /// How `value` serialized when it was read.
+    before: Vec<u8>,
+    /// The fields of the outermost object that `T` lacks.
+    unknown: BTreeMap<String, Box<RawValue>>,
+}
+
+impl<T: Serialize + DeserializeOwned + Default> Draft<T> {
+    /// Fails if writing the value back would drop a nested field. That cannot be put back as an
+    /// outer one can, because the JSON does not show whether its object was edited, moved or replaced.
+    pub(super) fn open(stored: Option<&[u8]>) -> Result<Self> {
+        let (value, mut ignored) = match stored {
+            Some(json) => parse_noting_ignored(json)?,
+            None => (T::default(), BTreeSet::new()),
+        };
+        let before = serialize(&value)?;
+        let mut unknown = BTreeMap::new();
+        if let Some(json) = stored
+            && !ignored.is_empty()
+        {
+            // A type can write fields that it does not read, as with `skip_deserializing`.
+            if let Ok((_, own)) = parse_noting_ignored::<T>(&before) {
+                ignored.retain(|path| !own.contains(path));
+            }
+            let mut outer: BTreeMap<String, Box<RawValue>> =
+                serde_json::from_slice(json).unwrap_or_default();
+            for path in ignored {
+                // The path to a field of an enum's variant omits that variant, so it looks like an
+                // outer one.
+                let field = match &path[..] {
+                    [name] => outer.remove_entry(name),
+                    _ => None,
+                };
+                unknown.extend([field.ok_or_else(nested_field::<T>)?]);
+            }
+        }
+        Ok(Self {
+            value,
+            before,
+            unknown,
+        })
+    }
+
+    /// Returns the JSON to store, or `None` if the value has not changed.
+    pub(super) fn finish(self) -> Result<Option<Vec<u8>>> {
+        if let Some(excess) = limits::excess(&self.value) {
+            if excess == Excess::UnsafeDepth {
+                mem::forget(self.value);
+            }
+            return Err(beyond_limit(excess));
+        }
+        let mut json = serialize(&self.value)?;
+        if json == self.before {
+            return Ok(None);
+        }
+        append_fields(&mut json, self.unknown);
+        if json.len() > MAX_BYTES {
+            return Err(beyond_limit(Excess::Size));
+        }
+        check_readable::<T>(&json)?;
+        Ok(Some(json))
+    }
+}
+
+/// Returns the value that is `stored`, or the default if there is none.
+pub(super) fn decode<T: DeserializeOwned + Default>(stored: Option<&[u8]>) -> Result<T> {
+    stored.map_or_else(|| Ok(T::default()), parse)
+}
+
+/// Returns the JSON of a `value` that replaces all that is stored.
+pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>> {
+    if let Some(excess) = limits::excess(value) {
+        return Err(beyond_limit(excess));
+    }
+    let json = serialize(value)?;
+    check_readable::<T>(&json)?;
+    Ok(json)
+}
+
+fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
+    serde_json::from_slice(json).map_err(|error| {
+        let line = error.line();
+        let column = error.column();
+        let hint = "give a new field #[serde(default)], and a renamed one #[serde(rename)] with its \
+                    stored name; add any new variant to its enum; only if the data is corrupt, \
+                    discard it with set() or remove()";
+        invalid_data::<T>("the stored JSON does not parse as")
+            .with_suffix(&format!(" (line {line}, column {column})"))
+            .with_hint(hint)
+    })
+}
+
+/// Also returns the path to each field that `T` has ignored.
+fn parse_noting_ignored<T: DeserializeOwned>(json: &[u8]) -> Result<(T, BTreeSet<Vec<String>>)> {
+    let mut ignored = BTreeSet::new();
+    let mut parser = serde_json::Deserializer::from_slice(json);
+    let note = |path: Path<'_>| ignored.extend([segments(&path)]);
+    match serde_ignored::deserialize(&mut parser, note) {
+        Ok(value) if parser.end().is_ok() => Ok((value, ignored)),
+        // This reports the error, unless `T` has a map with float keys, which have no path.
+        _ => Ok((parse(json)?, BTreeSet::new())),
+    }
+}
+
+/// Omits the positions in arrays, because a set can be written in another order than it was read.
+fn segments(path: &Path<'_>) -> Vec<String> {
+    let (parent, segment) = match path {
+        Path::Root => return Vec::new(),
+        Path::Some { parent } | Path::NewtypeStruct { parent } => return segments(parent),
+        Path::Seq { parent, .. } | Path::NewtypeVariant { parent } => (parent, ""),
+        Path::Map { parent, key } => (parent, key.as_str()),
+    };
+    let mut all = segments(parent);
+    all.push(segment.to_owned());
+    all
+}
+
+/// Adds the `fields` that `json` lacks, unless that is no longer an object.
+fn append_fields(json: &mut Vec<u8>, mut fields: BTreeMap<String, Box<RawValue>>) {
+    if fields.is_empty() {
+        return;
+    }
+    let Ok(known) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(json) else {
+        return;
+    };
+    fields.retain(|name, _| !known.contains_key(name));
+    let added = serde_json::to_vec(&fields).expect("the fields are JSON");
+    // This joins `{known}` and `{added}`, which keeps the order of the type's own fields.
+    json.pop();
+    if !known.is_empty() && !fields.is_empty() {
+        json.push(b',');
+    }
+    json.extend(&added[1..]);
+}
+
+fn serialize<T: Serialize>(value: &T) -> Result<Vec<u8>> {
+    serde_json::to_vec(value).map_err(|_| {
+        invalid_data::<T>("JSON cannot represent this")
+            .with_hint("check that map keys are strings or numbers, and that paths are UTF-8")
+    })
+}
+
+/// Rejects JSON that would make every later read fail.
+fn check_readable<T: DeserializeOwned>(json: &[u8]) -> Result<()> {
+    serde_json::from_slice::<T>(json).map(drop).map_err(|_| {
+        let hint = "check for a NaN or an infinity, which JSON cannot represent, and for \
+                    skip_serializing_if without #[serde(default)]";
+        invalid_data::<T>("the new value's JSON does not parse as").with_hint(hint)
+    })
+}
+
+fn nested_field<T>() -> Error {
+    let hint = "compare the stored JSON with the type, and add the field with #[serde(default)]; \
+                give a renamed one #[serde(rename)] with its stored name; to discard it, also add \
+                #[serde(skip_serializing)]";
+    invalid_data::<T>("an update would drop a nested field that is not part of").with_hint(hint)
+}
+
+fn beyond_limit(excess: Excess) -> Error {
+    let (problem, hint) = match excess {
+        Excess::Size => (
+            format!("is larger than {} MiB", MAX_BYTES >> 20),
+            "split the value, or store the data elsewhere and share its location",
+        ),
+        Excess::Depth | Excess::UnsafeDepth => (
+            format!("is nested more than {MAX_DEPTH} levels deep"),
+            "flatten the value, for example by storing a linked list as a Vec",
+        ),
+    };
+    let message = format!("the new value's JSON {problem}");
+    Error::new(ErrorKind::InvalidData, message).with_hint(hint)
+}
+
+fn invalid_data<T>(problem: &str) -> Error {
+    let message = format!("{problem} `{}`", type_name::<T>());
+    Error::new(ErrorKind::InvalidData, message)
+}
