@@ -26,6 +26,8 @@ pub(crate) enum Capability {
     Wait,
     /// It answers `INFO`.
     Info,
+    /// It knows `INFO`, even if this user may not call that. Proxies do not.
+    KnowsInfo,
     /// It does not hang up on `HELLO`.
     Hello,
 }

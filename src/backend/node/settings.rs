@@ -19,12 +19,14 @@ pub(super) fn query(pool: &Pool, pooled: &mut Pooled, budget: Budget) -> Result<
     // becomes of the question, the caller's own request has not been sent.
     let answer = query_if_allowed(pool, pooled, &redis::cmd("INFO"), budget)
         .map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
+    let knows_info = !matches!(answer, Answer::Unsupported);
     let info = match answer {
         Answer::Reply(info) => redis::from_redis_value(info).ok(),
         Answer::Forbidden | Answer::Unsupported => None,
     };
     let connection = pooled.managed.connection()?;
     connection.record(Capability::Info, info.is_some());
+    connection.record(Capability::KnowsInfo, knows_info);
     let info = info.unwrap_or_else(|| InfoDict::new(""));
     let has_room = info.get("maxclients") >= Some(MANY_CLIENTS);
     connection.record(Capability::ManyClients, has_room);

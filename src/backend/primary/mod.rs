@@ -153,11 +153,11 @@ impl Primaries {
         }
     }
 
-    /// Returns the node if it may be a proxy that spreads keys over servers. Those refuse `INFO`.
+    /// Returns the node if it may be a proxy that spreads keys over servers.
     #[cfg(feature = "serde")]
     pub(crate) fn possible_proxy(&self) -> Option<&Node> {
         match self {
-            Self::Standalone(node) if node.refuses_info() => Some(node),
+            Self::Standalone(node) if node.may_be_proxy() => Some(node),
             _ => None,
         }
     }

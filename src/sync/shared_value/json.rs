@@ -9,10 +9,17 @@ use std::mem;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_ignored::Path;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::limits::{self, Excess, MAX_BYTES, MAX_DEPTH};
 use crate::error::{Error, ErrorKind, Result};
+
+type Fields = BTreeMap<String, Box<RawValue>>;
+
+/// For each field, the keys that lead to it. A position in an array is an empty key, because a set
+/// can be written in another order than it was read.
+type Paths = BTreeSet<Vec<String>>;
 
 /// A value that an update is working on.
 pub(super) struct Draft<T> {
@@ -20,38 +27,34 @@ pub(super) struct Draft<T> {
     /// How `value` serialized when it was read.
     before: Vec<u8>,
     /// The fields of the outermost object that `T` lacks.
-    unknown: BTreeMap<String, Box<RawValue>>,
+    unknown: Fields,
 }
 
 impl<T: Serialize + DeserializeOwned + Default> Draft<T> {
     /// Fails if writing the value back would drop a nested field. That cannot be put back as an
     /// outer one can, because the JSON does not show whether its object was edited, moved or replaced.
     pub(super) fn open(stored: Option<&[u8]>) -> Result<Self> {
-        let (value, mut ignored) = match stored {
+        let (value, ignored) = match stored {
             Some(json) => parse_noting_ignored(json)?,
-            None => (T::default(), BTreeSet::new()),
+            None => (T::default(), Some(Paths::new())),
         };
         let before = serialize(&value)?;
-        let mut unknown = BTreeMap::new();
-        if let Some(json) = stored
-            && !ignored.is_empty()
-        {
+        let stored = stored.unwrap_or_default();
+        let (ignored, own) = match ignored {
+            Some(ignored) if ignored.is_empty() => (ignored, None),
             // A type can write fields that it does not read, as with `skip_deserializing`.
-            if let Ok((_, own)) = parse_noting_ignored::<T>(&before) {
-                ignored.retain(|path| !own.contains(path));
-            }
-            let mut outer: BTreeMap<String, Box<RawValue>> =
-                serde_json::from_slice(json).unwrap_or_default();
-            for path in ignored {
-                // The path to a field of an enum's variant omits that variant, so it looks like an
-                // outer one.
-                let field = match &path[..] {
-                    [name] => outer.remove_entry(name),
-                    _ => None,
-                };
-                unknown.extend([field.ok_or_else(nested_field::<T>)?]);
-            }
-        }
+            Some(ignored) => (
+                ignored,
+                parse_noting_ignored::<T>(&before).ok().and_then(|it| it.1),
+            ),
+            // Without a report, every field counts as unknown that the type has not written back.
+            None => (
+                all_paths(stored).ok_or_else(nested_field::<T>)?,
+                all_paths(&before),
+            ),
+        };
+        let paths = &ignored - &own.unwrap_or_default();
+        let unknown = outer_fields(paths, stored, &before).ok_or_else(nested_field::<T>)?;
         Ok(Self {
             value,
             before,
@@ -100,27 +103,60 @@ fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
         let line = error.line();
         let column = error.column();
         let hint = "give a new field #[serde(default)], and a renamed one #[serde(rename)] with its \
-                    stored name; add any new variant to its enum; only if the data is corrupt, \
-                    discard it with set() or remove()";
+                    stored name instead of an alias; add any new variant to its enum; only if the \
+                    data is corrupt, discard it with set() or remove()";
         invalid_data::<T>("the stored JSON does not parse as")
             .with_suffix(&format!(" (line {line}, column {column})"))
             .with_hint(hint)
     })
 }
 
-/// Also returns the path to each field that `T` has ignored.
-fn parse_noting_ignored<T: DeserializeOwned>(json: &[u8]) -> Result<(T, BTreeSet<Vec<String>>)> {
-    let mut ignored = BTreeSet::new();
+/// Also returns the fields that `T` has ignored, unless it has map keys that `serde_ignored` cannot
+/// follow, such as floats.
+fn parse_noting_ignored<T: DeserializeOwned>(json: &[u8]) -> Result<(T, Option<Paths>)> {
+    let mut ignored = Paths::new();
     let mut parser = serde_json::Deserializer::from_slice(json);
     let note = |path: Path<'_>| ignored.extend([segments(&path)]);
     match serde_ignored::deserialize(&mut parser, note) {
-        Ok(value) if parser.end().is_ok() => Ok((value, ignored)),
-        // This reports the error, unless `T` has a map with float keys, which have no path.
-        _ => Ok((parse(json)?, BTreeSet::new())),
+        Ok(value) if parser.end().is_ok() => Ok((value, Some(ignored))),
+        _ => Ok((parse(json)?, None)),
     }
 }
 
-/// Omits the positions in arrays, because a set can be written in another order than it was read.
+fn all_paths(json: &[u8]) -> Option<Paths> {
+    let root: Value = serde_json::from_slice(json).ok()?;
+    let mut paths = Paths::new();
+    let mut pending = vec![(Vec::new(), &root)];
+    while let Some((path, value)) = pending.pop() {
+        let below = |key: &str| [&path[..], &[key.to_owned()]].concat();
+        for item in value.as_array().into_iter().flatten() {
+            pending.push((below(""), item));
+        }
+        for (key, field) in value.as_object().into_iter().flatten() {
+            paths.insert(below(key));
+            pending.push((below(key), field));
+        }
+    }
+    Some(paths)
+}
+
+/// Returns the `stored` fields at `paths`, or `None` unless all of them are in the outermost object.
+/// `known` is the JSON of the type's own fields.
+fn outer_fields(paths: Paths, stored: &[u8], known: &[u8]) -> Option<Fields> {
+    if paths.is_empty() {
+        return Some(Fields::new());
+    }
+    let mut stored: Fields = serde_json::from_slice(stored).ok()?;
+    let known: BTreeMap<String, IgnoredAny> = serde_json::from_slice(known).ok()?;
+    // The path to a field of an enum's variant omits that variant, so it looks like an outer one.
+    // The outermost object then lacks that key, or has it as the name of the variant.
+    let take = |path: Vec<String>| match &path[..] {
+        [name] if !known.contains_key(name) => stored.remove_entry(name),
+        _ => None,
+    };
+    paths.into_iter().map(take).collect()
+}
+
 fn segments(path: &Path<'_>) -> Vec<String> {
     let (parent, segment) = match path {
         Path::Root => return Vec::new(),
@@ -134,7 +170,7 @@ fn segments(path: &Path<'_>) -> Vec<String> {
 }
 
 /// Adds the `fields` that `json` lacks, unless that is no longer an object.
-fn append_fields(json: &mut Vec<u8>, mut fields: BTreeMap<String, Box<RawValue>>) {
+fn append_fields(json: &mut Vec<u8>, mut fields: Fields) {
     if fields.is_empty() {
         return;
     }

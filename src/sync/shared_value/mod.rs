@@ -64,6 +64,9 @@ const NO_KEY: i64 = -2;
 /// `INCRBY`. An update that has read the old value then writes nothing, and fails with
 /// [`ErrorKind::Changed`]. [Repeat it](Self::update#examples), and it sees the new one.
 ///
+/// If a value with a TTL is deleted, that looks like its expiry. The update then returns `Ok`, and
+/// the value stays deleted, unless [`with_expiry`](Self::with_expiry) says otherwise.
+///
 /// # Changing the type
 ///
 /// During a deploy, two versions of your program share the value. An update keeps the fields of the
@@ -74,15 +77,14 @@ const NO_KEY: i64 = -2;
 /// | To | Do this |
 /// |---|---|
 /// | Add a field | Give it `#[serde(default)]`. The old version cannot update a value that has a new nested field or variant, so deploy those before you write them. `skip_serializing_if` holds a field back until then. |
-/// | Rename a field | Keep its stored name with `#[serde(rename)]`. |
+/// | Rename a field | Keep its stored name with `#[serde(rename)]`. With an `alias`, the old version can store both names, which the new one cannot read. |
 /// | Remove a field | Give it `#[serde(default)]` in every version, and then `#[serde(skip_serializing)]`. Delete it once the value has been rewritten. |
 ///
 /// In some places, Serde does not report what it ignores, so an update drops unknown data there:
 ///
 /// - inside an enum with `#[serde(tag)]` or `#[serde(untagged)]`,
 /// - in a struct that has a `#[serde(flatten)]` field, and inside that field,
-/// - in a variant that `#[serde(other)]` stands in for,
-/// - anywhere in a value that contains a map with float keys.
+/// - in a variant that `#[serde(other)]` stands in for.
 ///
 /// `#[serde(deny_unknown_fields)]` on such an enum makes the update fail instead. To carry data
 /// that you do not parse, declare a field of the type `Box<serde_json::value::RawValue>`. A

@@ -169,9 +169,11 @@ fn value_with_an_expiry_is_written_although_it_expires_meanwhile(
     let servers = Standalone::start();
     let value = value::<String>(&servers).with_expiry(HOUR);
     value.set(&text)?;
-    servers.query::<()>("PEXPIRE stock 500");
+    // This is within the client's I/O timeout.
+    servers.query::<()>("EXPIRE stock 10");
     let written = value.update(|text| {
-        eventually("the value expires", || !servers.exists(NAME));
+        assert!(!text.is_empty());
+        servers.query::<()>("EXPIRE stock 0");
         text.push('y');
         text.clone()
     })?;

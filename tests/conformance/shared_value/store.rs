@@ -81,7 +81,7 @@ fn stall_after_the_write_ends_in_success_beside_busy_rivals(
     let servers = Standalone::start();
     load_scripts(&mut servers.connection(), &["value/"]);
     let applied = servers.proxy.once(is_store, Action::DropReply);
-    let mut child = Child::builder(update_and_report)
+    let child = Child::builder(update_and_report)
         .arg(servers.proxy.url())
         .spawn();
     assert!(applied.wait_hit(TIMEOUT));
@@ -154,9 +154,9 @@ fn proxy_that_forwards_the_write_and_says_to_try_again_causes_no_loss() -> TestR
         .proxy
         .always(is_store, reply_with("-TRYAGAIN later"));
     let update = thread::spawn(move || increment(&value));
-    eventually("a renewal would be overdue", || {
-        refusals.hits() >= 6 || update.is_finished()
-    });
+    assert!(refusals.wait_hit(TIMEOUT));
+    // A renewal would be due by then.
+    thread::sleep(ms(1500));
     refusals.remove();
     let result = join_thread(update);
     assert!(result.is_ok() || result.is_err_and(|it| it.is_indeterminate()));

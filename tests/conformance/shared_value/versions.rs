@@ -219,6 +219,7 @@ fn outermost_collection_or_enum_has_only_nested_fields() {
         update::<BTreeMap<String, Old>>(servers, &format!(r#"{{"x":{ADDED}}}"#), |_| {}),
         update::<Variant<Old>>(servers, &format!(r#"{{"Newtype":{ADDED}}}"#), |_| {}),
         update::<Variant<u8>>(servers, r#"{"Struct":{"field":1,"x":2}}"#, |_| {}),
+        update::<Variant<u8>>(servers, r#"{"Struct":{"field":1,"Struct":2}}"#, |_| {}),
     ] {
         assert_advises(hint.err(), "#[serde(default)]");
     }
@@ -312,7 +313,7 @@ fn serde_hides_what_some_types_ignore() {
 }
 
 #[test]
-fn map_with_float_keys_can_be_updated() {
+fn float_keys_hide_no_field() {
     #[derive(Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
     #[serde(from = "f64", into = "f64")]
     #[derive(Clone)]
@@ -330,9 +331,12 @@ fn map_with_float_keys_can_be_updated() {
         }
     }
 
-    let json = r#"{"1.5":3}"#;
-    assert_eq!(
-        update_nested::<BTreeMap<Price, u8>>(&Standalone::start(), json, json),
-        None
-    );
+    type Book = BTreeMap<Price, Old>;
+    let servers = &Standalone::start();
+    let json = r#"{"1.5":{"n":3}}"#;
+    assert_eq!(update_nested::<Book>(servers, json, json), None);
+    assert!(update_nested::<Book>(servers, r#"{"1.5":{"n":3,"x":4}}"#, "").is_some());
+    let json = format!(r#"{{"visits":1,"inner":{json},"x":4}}"#);
+    let after = update::<Outer<Book>>(servers, &json, |it| it.visits += 1);
+    assert_eq!(after.unwrap(), json.replacen(":1", ":2", 1));
 }
