@@ -60,7 +60,7 @@ pub(crate) use guard::reentrant::ReentrantGuard;
 pub(crate) use guard::transaction::transaction;
 #[cfg(feature = "serde")]
 pub(crate) use guard::transaction::transaction_if;
+pub use lease::Lease;
 pub(crate) use lease::Starter;
-pub use lease::{Lease, Predecessor};
-pub use request::Admission;
 pub(crate) use request::Queueing;
+pub use request::{Admission, Predecessor};

@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::predecessor::Predecessor;
 use crate::backend::{Backend, Failure};
 use crate::error::{Error, LossReason, Result};
 use crate::fencing::FencingToken;
@@ -35,7 +34,7 @@ use crate::protocol::{Crash, Owner, Ownership, Renew, Testimony};
 use crate::raw::deadlock;
 use crate::raw::exit_state::{Exit, Unfinished};
 use crate::raw::local_queue::QueueHead;
-use crate::raw::request::{AcquireRequest, Acquisition, deadline_after};
+use crate::raw::request::{AcquireRequest, Acquisition, Predecessor, deadline_after};
 use crate::telemetry::{Event, EventKind, Telemetry};
 use crate::util::clock::{AtomicBootTime, BootTime, Clock};
 use crate::util::signal::Signal;
@@ -206,11 +205,8 @@ impl LeaseState {
 
     /// Returns what is left of `hold_at_least`.
     pub(crate) fn cooldown(&self) -> Duration {
-        self.request
-            .options
-            .hold_at_least
-            .unwrap_or_default()
-            .saturating_sub(self.held_for())
+        let cooldown = self.request.options.hold_at_least.unwrap_or_default();
+        cooldown.saturating_sub(self.held_for())
     }
 
     /// Returns what is left of the cooldown that applies even after a loss.

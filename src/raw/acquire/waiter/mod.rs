@@ -17,7 +17,7 @@ mod pause;
 
 use std::mem;
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::blocked_claim::BlockedClaim;
 use super::call::Call;
@@ -35,7 +35,7 @@ use crate::raw::deadlock;
 use crate::raw::lease::HeldLease;
 use crate::raw::local_queue::{Status, Turn};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
-use crate::timing::{MAX_BLOCK, MAX_OVERRUN};
+use crate::timing::{MAX_BLOCK, MAX_OVERRUN, MAX_VERDICT_WAIT};
 use crate::util::clock::BootTime;
 
 pub(super) struct Waiter<'a, S: AcquireSpec> {
@@ -195,15 +195,18 @@ impl<'a, S: AcquireSpec> Waiter<'a, S> {
 
     /// Returns how an attempt from `sent_at` waits if its grant is held.
     fn hold(&self, sent_at: BootTime) -> HeldLease<'a> {
-        let Acquire {
-            keys, owner, ttl, ..
-        } = &self.command;
-        let renew = Renew::new(keys.clone(), *owner, *ttl);
-        let ClientInner {
-            backend, context, ..
-        } = self.client;
-        HeldLease::of_grant(backend, &context.clock, renew, sent_at)
-            .in_call(self.call.cutoff().is_some(), &self.call.cancellations)
+        let command = &self.command;
+        let renew = Renew::new(command.keys.clone(), command.owner, command.ttl);
+        // The timeout itself limits only the wait for other holders. If it ended this one, a
+        // replica would make a free lock look busy.
+        let limit = match self.call.cutoff() {
+            Some(_) => MAX_VERDICT_WAIT,
+            None => Duration::MAX,
+        };
+        let backend = &self.client.backend;
+        let clock = &self.client.context.clock;
+        let cancellations = &self.call.cancellations;
+        HeldLease::of_grant(backend, clock, renew, sent_at, limit, cancellations)
     }
 
     /// Accepts a grant, unless its reply took most of the TTL.

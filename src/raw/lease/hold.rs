@@ -13,7 +13,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::LeaseState;
+use super::state::LeaseState;
 use crate::backend::{Backend, Budget, Cause, Failure, Hold};
 use crate::error::{Delivery, LossReason};
 use crate::protocol::{Owner, Ownership, Renew};
@@ -45,11 +45,14 @@ pub(in crate::raw) struct HeldLease<'a> {
 
 impl<'a> HeldLease<'a> {
     /// For an attempt to acquire that was sent at `sent_at`, and whose lease `renew` would renew.
+    /// Its caller waits for up to `limit`, or until one of `cancellations` is sent.
     pub(in crate::raw) fn of_grant(
         backend: &'a Backend,
         clock: &'a Clock,
         renew: Renew,
         sent_at: BootTime,
+        limit: Duration,
+        cancellations: &'a [Arc<Signal>],
     ) -> Self {
         Self {
             backend,
@@ -57,8 +60,8 @@ impl<'a> HeldLease<'a> {
             renew,
             lease: None,
             leased_at: Cell::new(sent_at),
-            limit: MAX_VERDICT_WAIT,
-            cancellations: &[],
+            limit,
+            cancellations,
             held_since: Cell::new(None),
             was_renewed: Cell::new(false),
         }
@@ -74,28 +77,7 @@ impl<'a> HeldLease<'a> {
         let renew = Renew::new(lease.request.keys.clone(), owner, BRIEF_TTL);
         Self {
             lease: Some(lease),
-            ..Self::of_grant(backend, clock, renew, clock.now())
-        }
-    }
-
-    /// Lets `cancellations` end the hold. It is limited to [`MAX_VERDICT_WAIT`] only if the call
-    /// `has_timeout`.
-    ///
-    /// The timeout itself limits only the wait for other holders. If it ended this one, a replica
-    /// would make a free lock look busy.
-    pub(in crate::raw) fn in_call(
-        self,
-        has_timeout: bool,
-        cancellations: &'a [Arc<Signal>],
-    ) -> Self {
-        Self {
-            limit: if has_timeout {
-                self.limit
-            } else {
-                Duration::MAX
-            },
-            cancellations,
-            ..self
+            ..Self::of_grant(backend, clock, renew, clock.now(), MAX_VERDICT_WAIT, &[])
         }
     }
 
@@ -172,11 +154,8 @@ impl<'a> HeldLease<'a> {
             let (limited, secured) = lease.renewal(renew.ttl);
             renew.ttl = limited.ttl;
             extension = Some((lease, secured));
-            budget = self
-                .backend
-                .config
-                .timeouts
-                .budget_within(lease.remaining());
+            let timeouts = self.backend.config.timeouts;
+            budget = timeouts.budget_within(lease.remaining());
         }
         let sent_at = self.clock.now();
         let reply = self.backend.store.renew(&renew, budget, &budget);
