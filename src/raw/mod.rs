@@ -21,7 +21,7 @@
 //!
 //! # Releasing
 //!
-//! A guard ends the lease, joins the watchdog, and sends the script. `guard/verdict.rs` then
+//! A guard ends the lease, joins the watchdog, and sends the script. `guard/release.rs` then
 //! decides what the reply means:
 //!
 //! | Case | `unlock` returns |
@@ -56,10 +56,10 @@ mod request;
 pub(crate) use acquire::{RawLock, RawMultiGuard, lock_any};
 pub(crate) use client::{ClientHandle, ClientInner, Settings};
 pub(crate) use guard::RawGuard;
-pub(crate) use guard::reentrant::ReentrantGuard;
-pub(crate) use guard::transaction::transaction;
+pub(crate) use guard::commit::transaction;
 #[cfg(feature = "serde")]
-pub(crate) use guard::transaction::transaction_if;
+pub(crate) use guard::commit::transaction_if;
+pub(crate) use guard::reentrant::ReentrantGuard;
 pub use lease::Lease;
 pub(crate) use lease::Starter;
 pub(crate) use request::Queueing;

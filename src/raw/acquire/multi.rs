@@ -15,7 +15,8 @@ use crate::backend::pipeline::Pipeline;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Keys, Mode};
 use crate::raw::client::ClientInner;
-use crate::raw::guard::{RawGuard, send_all};
+use crate::raw::guard::RawGuard;
+use crate::raw::guard::release::{PendingRelease, send_all};
 use crate::raw::lease::Lease;
 use crate::raw::local_queue::Turn;
 use crate::raw::request::AcquireRequest;
@@ -116,19 +117,23 @@ impl RawMultiGuard {
 
     /// Rolls back the locks of a call that has failed, and the attempts of its last `round`. They
     /// share one round trip, because an exit may not leave time for a second.
-    fn roll_back_with(self, mut round: Round<'_>, error: &Error, call: &Call) {
+    fn roll_back_with(mut self, mut round: Round<'_>, error: &Error, call: &Call) {
         round.abandon();
         let cutoff = match error.kind() {
             ErrorKind::Cancelled => Some(hurried(call.cutoff())),
             _ => call.cutoff(),
         };
-        let _ = self.roll_back_until(cutoff);
+        let _ = self.release(RawGuard::end_unused, cutoff);
     }
 
-    fn roll_back_until(mut self, cutoff: Option<Instant>) -> Result<()> {
+    /// Ends every lease with `end`, and frees the locks together.
+    fn release(
+        &mut self,
+        end: fn(&mut RawGuard) -> PendingRelease<'_>,
+        cutoff: Option<Instant>,
+    ) -> Result<()> {
         let mut guards = mem::take(&mut self.guards);
-        let releases = guards.iter_mut().map(RawGuard::end_unused);
-        send_all(releases.collect(), cutoff)
+        send_all(guards.iter_mut().map(end).collect(), cutoff)
     }
 
     pub(crate) fn leases(&self) -> &[Lease] {
@@ -148,19 +153,19 @@ impl RawMultiGuard {
     }
 
     pub(crate) fn unlock(mut self) -> Result<()> {
-        RawGuard::unlock_all(mem::take(&mut self.guards))
+        let result = self.release(|guard| guard.end_used(None), None);
+        self.leases[0].delay_error(result)
     }
 
-    pub(crate) fn rollback(self) -> Result<()> {
-        self.roll_back_until(None)
+    pub(crate) fn rollback(mut self) -> Result<()> {
+        self.release(RawGuard::end_unused, None)
     }
 }
 
 impl Drop for RawMultiGuard {
     fn drop(&mut self) {
         if !self.guards.is_empty() {
-            let guards = self.guards.iter_mut();
-            let _ = send_all(guards.map(|guard| guard.end_used(None)).collect(), None);
+            let _ = self.release(|guard| guard.end_used(None), None);
         }
     }
 }

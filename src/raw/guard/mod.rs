@@ -1,42 +1,38 @@
 //! The RAII guard behind every public guard. It joins the watchdog, then releases the lock.
 //!
-//! A `release` ends the lease and sends the script, and a `verdict` says what the reply means.
-//! There are three variants: `handoff` passes the lease to another thread, `downgrade` passes it to
-//! a reader, and `confirm` retries on the caller's thread. `reentrant` shares one guard among a
-//! thread's nested calls, and `transaction` writes to Redis while a guard is borrowed. Every
-//! release ends with a `departure`, in which the client's last guard waits for retries.
+//! Every way to give up a [`RawGuard`] first *ends* its lease, which yields a [`PendingRelease`].
+//! `release` takes it from there. The one variant in this file is the downgrade, which passes a
+//! writer's lease on to a reader.
+//!
+//! `commit` and `store` hold the writes whose result the caller has to know, and `reentrant` shares
+//! one guard among a thread's nested calls.
 
-mod confirm;
-mod departure;
-mod downgrade;
-mod handoff;
+pub(super) mod commit;
 pub(super) mod reentrant;
-mod release;
+pub(super) mod release;
 #[cfg(feature = "serde")]
 mod store;
-pub(super) mod transaction;
-mod verdict;
 
 use std::sync::Arc;
-use std::time::Duration;
-use std::{fmt, thread};
+use std::time::{Duration, Instant};
+use std::{fmt, mem, thread};
 
-use self::release::PendingRelease;
-pub(super) use self::release::send_all;
+use self::release::{Departure, PendingRelease, interpret, release_command, send_in_turn};
 use super::client::ClientHandle;
 use super::deadlock;
-use super::lease::{Lease, LeaseState, Registrations, WatchdogSlot};
+use super::lease::{HeldLease, Lease, LeaseState, Registrations, Watchdog, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
+use crate::backend::{FollowUp, Hazard, Hold};
 use crate::error::{LossReason, Result};
-use crate::protocol::{Cleanup, Crash, Outcome, Owner, Release, Rollback};
+use crate::protocol::{Cleanup, Crash, Downgrade, Holder, Mode, Outcome, Owner, Rollback};
 use crate::telemetry::EventKind;
 use crate::util::counter::Counted;
 use crate::util::signal::Signal;
 
 pub(crate) struct RawGuard {
     lease: Lease,
-    pub(super) client: ClientHandle,
+    client: ClientHandle,
     /// The watchdog, and the guard's place in its client's count. `None` once the release begins.
     held: Option<(Arc<WatchdogSlot>, Option<Counted>)>,
     /// A panic that began before the acquire did not interrupt the critical section.
@@ -52,23 +48,14 @@ impl RawGuard {
         ended: Arc<Signal>,
         waited: Duration,
     ) -> Self {
-        let state = Arc::new(LeaseState::new(
-            client.context.clone(),
-            request,
-            acquisition,
-            ended,
-        ));
+        let context = client.context.clone();
+        let state = Arc::new(LeaseState::new(context, request, acquisition, ended));
+        let mode = state.request.mode;
         // A permit does not belong to a thread.
-        let deadlock = if state.request.mode.is_semaphore() {
-            None
-        } else {
+        let deadlock = (!mode.is_semaphore()).then(|| {
             let lock = client.lock_id(&state.request.keys);
-            Some(deadlock::register_holder(
-                lock,
-                state.request.mode,
-                state.deadline.clone(),
-            ))
-        };
+            deadlock::register_holder(lock, mode, state.deadline.clone())
+        });
         *state.registrations.lock() = Registrations {
             deadlock,
             queue_head,
@@ -120,16 +107,9 @@ impl RawGuard {
         self.lease.delay_error(result)
     }
 
-    /// Releases locks that were held together. There must be at least one.
-    pub(crate) fn unlock_all(mut guards: Vec<Self>) -> Result<()> {
-        let releases = guards.iter_mut().map(|guard| guard.end_used(None));
-        let result = send_all(releases.collect(), None);
-        guards[0].lease.delay_error(result)
-    }
-
     /// Releases this lock, and then the `next`.
     pub(crate) fn unlock_before(mut self, mut next: Self) -> Result<()> {
-        let result = release::send_in_turn(vec![self.end_used(None), next.end_used(None)]);
+        let result = send_in_turn(vec![self.end_used(None), next.end_used(None)]);
         self.lease.delay_error(result)
     }
 
@@ -152,9 +132,43 @@ impl RawGuard {
                 reason: None,
                 crash: acquisition.previous_crash.clone(),
             };
-            self.release_command(outcome, Duration::ZERO)
+            release_command(&self.lease.state, outcome, Duration::ZERO)
         };
         self.end(LossReason::Released, command)
+    }
+
+    /// Ends the lease, so that nobody in this process trusts it any longer. The critical section
+    /// has ended, so it does not matter if the lease expires after this.
+    ///
+    /// This sends nothing. If the starter is renewing in place of the watchdog, it first waits for
+    /// that renewal, which only the renewal's own timeouts limit.
+    fn end(&mut self, reason: LossReason, command: Cleanup) -> PendingRelease<'_> {
+        // An exit waits for the release, which makes it unnecessary to shorten the lease. The
+        // release is counted first, or the exit could find nothing unfinished in between.
+        let unfinished = self.client.context.exit.unfinished.add();
+        let (slot, _) = self.held.take().expect("a guard is released once");
+        let watchdog = if self.client.context.is_forked() {
+            // The watchdog belongs to the parent, and its state may be locked forever.
+            mem::forget((slot, self.lease.state.clone()));
+            None
+        } else {
+            drop(self.lease.state.take_unshortened());
+            slot.stop()
+        };
+        PendingRelease {
+            client: &self.client,
+            lease: &self.lease,
+            command,
+            ended: self.lease.state.finish(reason),
+            watchdog,
+            unfinished,
+            departure: Departure::new(&self.client),
+        }
+    }
+
+    /// Tells the watchdog to stop, and returns it if it has been spawned. The lease goes on.
+    fn stop_watchdog(&self) -> Option<Watchdog> {
+        self.held.as_ref().and_then(|(slot, _)| slot.stop())
     }
 
     fn unlock_command(&self, reason: Option<String>) -> Cleanup {
@@ -165,16 +179,7 @@ impl RawGuard {
             let crash = state.unrepaired.lock().clone();
             Outcome::Released { reason, crash }
         };
-        self.release_command(outcome, state.cooldown())
-    }
-
-    fn release_command(&self, outcome: Outcome, cooldown: Duration) -> Cleanup {
-        let state = &self.lease.state;
-        let keys = state.request.keys.clone();
-        let holder = &state.acquisition.holder;
-        let mut release = Release::new(keys, holder, outcome, cooldown);
-        release.testimony = state.testimony().map(Box::new);
-        Cleanup::Release(release)
+        release_command(state, outcome, state.cooldown())
     }
 
     fn rollback_command(&self, owner: Owner) -> Cleanup {
@@ -194,5 +199,87 @@ impl Drop for RawGuard {
 impl fmt::Debug for RawGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.lease.fmt(f)
+    }
+}
+
+/// A release that passes a writer's lease on to a reader.
+impl RawGuard {
+    /// Turns a writer into a reader. After an error, neither lock is held.
+    pub(crate) fn downgrade(mut self) -> Result<Self> {
+        self.lease.check()?;
+        let state = self.lease.state.clone();
+        let reader = Holder {
+            owner: Owner::generate(Mode::Read),
+            ..state.acquisition.holder.clone()
+        };
+        // This replaces the writer's own departure, which comes too early to know of the reader.
+        let client = self.client.clone();
+        let _departure = Departure::new(&client);
+        // This lasts until the reader has a lease of its own. An exit in between would otherwise
+        // find nothing to wait for, and leave the read lock held for its full TTL.
+        let unfinished = self.client.context.exit.unfinished.add();
+        drop(state.take_unshortened());
+        if let Err(error) = self.release_to(&reader) {
+            drop(unfinished);
+            return self.lease.delay_error(Err(error));
+        }
+
+        let request = state.request.clone().with_mode(Mode::Read);
+        let acquisition = Acquisition {
+            holder: reader,
+            previous_crash: None,
+            was_contended: false,
+            deadline: state.deadline.get(),
+            value: None,
+            ..state.acquisition
+        };
+        let ended = Arc::default();
+        let guard = Self::new(&client, request, acquisition, None, ended, Duration::ZERO);
+        drop(unfinished);
+        guard.lease.check()?;
+        Ok(guard)
+    }
+
+    /// Ends the writer's lease, and asks the server to pass it on to `reader`.
+    fn release_to(&mut self, reader: &Holder) -> Result<()> {
+        let client = self.client.clone();
+        let state = self.lease.state.clone();
+        let roll_back_reader = self.rollback_command(reader.owner);
+        let budget = client.backend.budget();
+        // The reader inherits the deadline, so a renewal in flight must still be able to move it.
+        let watchdog = self.stop_watchdog();
+        let unjoined = watchdog.and_then(|watchdog| watchdog.join(budget.io_timeout()));
+        let mut release = self.end(LossReason::Downgraded, self.unlock_command(None));
+        release.watchdog = unjoined;
+        release.departure.cap_at(Some(Instant::now()));
+        if release.ended.is_err() {
+            return release.send(Some(budget.deadline()));
+        }
+        let command = Downgrade {
+            keys: state.request.keys.clone(),
+            writer: state.owner(),
+            reader: reader.clone(),
+        };
+        let send = |budget, hold: &dyn Hold| {
+            let primaries = client.backend.primaries()?;
+            primaries.execute_with(&command, budget, hold)
+        };
+        let reply = release.join_watchdog(Duration::ZERO).and_then(|()| {
+            let hold = HeldLease::of_holder(&client.backend, &state, reader.owner);
+            hold.send(budget, state.deadline.get(), send)
+        });
+        let has_failed = reply.is_err();
+        // A downgrade has waited for the replicas, so it needs no repetition.
+        let revoked = || Some(state.lost(LossReason::Revoked));
+        let mut verdict = interpret(reply, Hazard::None, revoked);
+        if has_failed {
+            // Either of the two may hold the lock now, so both are freed. The writer goes first,
+            // because a delayed downgrade could otherwise create the reader after its rollback.
+            verdict.follow_up = FollowUp::Retry;
+            let result = release.conclude(verdict).confirmation;
+            client.background.submit(roll_back_reader, None);
+            return result;
+        }
+        release.conclude(verdict).confirmation
     }
 }

@@ -13,15 +13,14 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::RawGuard;
-use super::transaction::{end_leases, pause};
-use super::verdict::interpret;
+use super::commit::{Retries, end_leases};
+use super::release::interpret;
 use crate::backend::{Backend, Budget, Cause, Failure, Hazard};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{
     Change, Command, Expected, Owner, Ownership, Store, StoreReply, StoredValue, holder_beside,
     mutex_conflict,
 };
-use crate::timing::{Backoff, POLL_INTERVAL, RETRY_DELAY};
 
 impl RawGuard {
     /// Returns the shared value, if it has come with the grant.
@@ -115,8 +114,7 @@ impl RawGuard {
     fn send_store(&mut self, command: &mut Store) -> Result<StoreReply> {
         let state = self.lease.state.clone();
         let backend = self.client.backend.clone();
-        let give_up_at = Instant::now() + state.policy().max_outage();
-        let mut backoff = Backoff::new(RETRY_DELAY, POLL_INTERVAL);
+        let mut retries = Retries::during_outage(&state);
         loop {
             self.join_watchdog()?;
             // Nothing renews the lease now, so a dead connection must leave time for another one.
@@ -126,16 +124,15 @@ impl RawGuard {
                 Err(failure) => failure,
             };
             if failure.delivery == Delivery::MaybeApplied {
-                return self.settle(command, failure, give_up_at);
+                return self.settle(command, failure, retries.give_up_at);
             }
-            if !failure.is_transient() || Instant::now() >= give_up_at {
+            if !failure.is_transient() || !retries.allows(Instant::now()) {
                 return Err(failure.error);
             }
             if let Some((slot, _)) = &mut self.held {
                 *slot = self.client.starter.watch(state.clone());
             }
-            let now = Instant::now();
-            pause(&state, now + backoff.next_pause(now, Some(give_up_at)))?;
+            retries.pause()?;
         }
     }
 
@@ -143,7 +140,7 @@ impl RawGuard {
     fn join_watchdog(&mut self) -> Result<()> {
         self.lease.check_promptly()?;
         let state = self.lease.state.clone();
-        let watchdog = self.held.as_ref().and_then(|(slot, _)| slot.stop());
+        let watchdog = self.stop_watchdog();
         // A renewal times out before the lease does, so only a stalled thread stays unjoined.
         if let Some(unjoined) = watchdog.and_then(|watchdog| watchdog.join(state.remaining())) {
             let loss = state.lose(LossReason::Expired);
@@ -167,8 +164,8 @@ impl RawGuard {
         let state = &self.lease.state;
         let backend = &self.client.backend;
         let timeout = state.remaining().max(backend.config.timeouts.io);
-        let give_up_at = give_up_at.min(Instant::now() + timeout);
-        let mut backoff = Backoff::new(RETRY_DELAY, POLL_INTERVAL);
+        let mut retries = Retries::during_outage(state);
+        retries.give_up_at = give_up_at.min(Instant::now() + timeout);
         let is_unreplicated = |failure: &Failure| failure.error.kind() == ErrorKind::Replication;
         loop {
             // A stalled server runs the first copy as soon as it resumes. The next one should be
@@ -176,10 +173,10 @@ impl RawGuard {
             // a stalled replica, which holds up their writes.
             let mut retry_at = Instant::now();
             if failure.cause != Cause::TimedOut && !is_unreplicated(&failure) {
-                retry_at += backoff.next_pause(retry_at, None);
+                retry_at = retries.next_at();
             }
             let may_retry = failure.is_transient() && command.is_retry_safe();
-            if !may_retry || retry_at >= give_up_at || pause(state, retry_at).is_err() {
+            if !may_retry || !retries.allows(retry_at) || retries.pause_until(retry_at).is_err() {
                 break;
             }
             failure = match backend.primaries()?.execute(command, backend.budget()) {
