@@ -53,7 +53,9 @@ mod lease;
 mod local_queue;
 mod request;
 
-pub(crate) use acquire::{RawLock, RawMultiGuard, lock_any};
+pub(crate) use acquire::RawLock;
+pub(crate) use acquire::any::lock_any;
+pub(crate) use acquire::set::RawMultiGuard;
 pub(crate) use client::{ClientHandle, ClientInner, Settings};
 pub(crate) use guard::RawGuard;
 pub(crate) use guard::commit::transaction;

@@ -1,38 +1,42 @@
-//! One blocking call: when it gives up, what cancels it, and what it has seen.
+//! One blocking call by the application: what ends it, and what it reports.
+//!
+//! A call can wait in several places, one after another: behind other threads, at a gate, and for
+//! each mutex of a set. They share a [`Call`], so that the application gets one deadline, one error
+//! and one `Waiting` event. Each of them sleeps through [`Call::recv`], which a cancellation
+//! interrupts, and sends through [`Call::request`], which the cutoff limits.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Select, never};
 
-use super::cutoff::Cutoff;
 use super::deadline::Deadline;
-use super::last_seen::{LastSeen, Obstacle};
-use super::missing_ttl::MissingTtls;
-use super::notice::Notice;
-use super::sightings::Sightings;
+use super::last_seen::{LastSeen, MissingTtls, Obstacle, Sightings};
 use super::wait_state::{Action, Setback, WaitState};
 use crate::backend::{Budget, Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::Keys;
-use crate::raw::client::ClientInner;
+use crate::protocol::{Keys, Mode};
+use crate::raw::client::{ClientHandle, ClientInner};
 use crate::raw::deadlock::{self, Deadlock, Waiting};
 use crate::raw::exit_state::Unfinished;
 use crate::raw::request::AcquireRequest;
 use crate::telemetry::{Event, EventKind};
+use crate::timing::{LONG_WAIT, earliest};
 use crate::util::signal::Signal;
 use crate::wait::{Outages, Until, Wait};
 
 /// The state of one call by the application, which may wait for several locks in turn.
 #[derive(Clone)]
-pub(super) struct Call {
+pub(super) struct Call<'a> {
+    pub(super) client: &'a ClientHandle,
     pub(super) deadline: Deadline,
     /// When the next occurrence of a job is due.
-    pub(super) obsolete_at: Option<Instant>,
-    cutoff: Rc<Cutoff>,
+    obsolete_at: Option<Instant>,
+    /// When the server last answered, or the call began. Clones share this, and so the cutoff.
+    answered_at: Rc<Cell<Instant>>,
     /// Whether the call's locks may be on several shards, of which some can fail while others work.
     pub(super) spans_shards: bool,
     pub(super) seen: RefCell<LastSeen>,
@@ -45,9 +49,9 @@ pub(super) struct Call {
     _unfinished: Unfinished,
 }
 
-impl Call {
+impl<'a> Call<'a> {
     /// Starts a call, deriving its deadline from `wait`, the client's settings and the lease.
-    pub(super) fn start(wait: &Wait, client: &ClientInner, lease: LeasePolicy) -> Self {
+    pub(super) fn start(wait: &Wait, client: &'a ClientHandle, lease: LeasePolicy) -> Self {
         let settings = &client.settings;
         let now = Instant::now();
         let mut deadline = Deadline::without_timeout(now, lease.max_outage());
@@ -55,7 +59,7 @@ impl Call {
         if let Until::Now = wait.until {
             deadline.is_immediate = true;
         } else {
-            deadline.at = timeout.into_iter().chain(wait.obsolete_at).min();
+            deadline.at = earliest(timeout, wait.obsolete_at);
             // Even a timeout that has long passed leaves time for one attempt.
             deadline.timeout_at = timeout.map(|at| at.max(now));
         }
@@ -76,9 +80,10 @@ impl Call {
         let signals = client.context.cancellations().chain(own);
         let budget = client.backend.config.timeouts.total();
         Self {
-            deadline,
+            client,
+            deadline: deadline.with_cutoff(budget),
             obsolete_at: wait.obsolete_at,
-            cutoff: Rc::new(Cutoff::new(&deadline, budget)),
+            answered_at: Rc::new(Cell::new(now)),
             spans_shards: false,
             seen: RefCell::default(),
             cancellations: signals.cloned().collect(),
@@ -89,6 +94,27 @@ impl Call {
         }
     }
 
+    /// Runs the `body` of the call, and returns its result to the application.
+    pub(super) fn run<T>(self, body: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
+        let exit = &self.client.context.exit;
+        let result = body(&self);
+        // An exit waits for every call to end, and `delay_error` waits for the exit. If the call
+        // were still alive, each would wait for the other until the exit timed out.
+        drop(self);
+        exit.delay_error(result)
+    }
+
+    /// Fails if the call should not even try to acquire this lock.
+    pub(super) fn check_ready(&self, request: &AcquireRequest) -> Result<()> {
+        self.client.starter.ensure_ready()?;
+        self.check_cancelled()?;
+        // A reader can share the lock with itself, so it is checked only if it has to wait.
+        if request.mode != Mode::Read {
+            self.check_not_held(&request.keys)?;
+        }
+        Ok(())
+    }
+
     /// Whether the application has limited the wait. Such a call waits even for a lock that its own
     /// thread holds, and times out instead of reporting a deadlock.
     pub(super) fn has_timeout(&self) -> bool {
@@ -97,12 +123,12 @@ impl Call {
 
     /// Returns the time by which the requests of this call must have ended, unless one is answered.
     pub(super) fn cutoff(&self) -> Option<Instant> {
-        self.cutoff.get()
+        self.deadline.cutoff(self.answered_at.get())
     }
 
     /// Moves the cutoff as an answer does, and returns it.
     pub(super) fn extend_cutoff(&self) -> Option<Instant> {
-        self.cutoff.extend(Instant::now());
+        self.answered_at.set(Instant::now());
         self.cutoff()
     }
 
@@ -179,6 +205,11 @@ impl Call {
         self.seen.borrow().outage().is_some()
     }
 
+    /// Returns when the call gives up, unless it learns something else first.
+    pub(super) fn give_up_at(&self) -> Option<Instant> {
+        self.seen.borrow().give_up_at(&self.deadline)
+    }
+
     pub(super) fn give_up(&self) -> Failure {
         let mut failure = self.seen.borrow().give_up(&self.deadline);
         // The last request got only the time that was left, which is what its error names.
@@ -194,17 +225,53 @@ impl Call {
         failure
     }
 
+    /// Names the lock in the `error` of an acquire, and emits it as an event.
+    pub(super) fn report_failure(&self, keys: &Keys, mut error: Error) -> Error {
+        // A key without a TTL never becomes free, so a caller that skips a busy lock would skip its
+        // work forever.
+        if error.is_busy()
+            && let Some(conflict) = self.missing_ttls.conflict()
+        {
+            error = conflict;
+        }
+        // The caller did not ask for this timeout, so it must not be logged as a routine one.
+        let is_obsolete = self.obsolete_at.is_some_and(|at| at <= Instant::now());
+        if error.kind() == ErrorKind::TimedOut && is_obsolete {
+            let message = format!(
+                "occurrence missed because the job is still running and the next is due; {}",
+                error.message()
+            );
+            error = Error::new(ErrorKind::Missed, message);
+        }
+        let error = error.or_about(keys.subject());
+        let failed = EventKind::AcquireFailed {
+            waited: self.deadline.started_at.elapsed(),
+            error: error.clone(),
+        };
+        self.client.context.telemetry.emit(event(keys, failed));
+        error
+    }
+
     /// Emits `AcquireRetrying` if there is an outage.
-    pub(super) fn report_outage(&self, client: &ClientInner, keys: &Keys) {
+    pub(super) fn report_outage(&self, keys: &Keys) {
         if let Some(outage) = self.seen.borrow().outage() {
             let error = outage.failure.error.clone().or_about(keys.subject());
             let outage = outage.since.elapsed();
-            client.context.telemetry.emit(Event {
-                name: keys.name.clone(),
-                lock_kind: keys.kind,
-                fencing_token: None,
-                kind: EventKind::AcquireRetrying { outage, error },
-            });
+            let retrying = EventKind::AcquireRetrying { outage, error };
+            self.client.context.telemetry.emit(event(keys, retrying));
+        }
+    }
+
+    /// Emits `Waiting` if it is due, for a lock that is busy because of `reason`.
+    ///
+    /// The logger runs on another thread, because it may block. If it ran on this one:
+    ///
+    /// 1. This thread blocks in the logger while it is in the local queue.
+    /// 2. The holder stops its watchdog, and hands the lock off to this thread.
+    /// 3. The lease expires, because it gets a new watchdog only when this thread continues.
+    pub(super) fn emit_if_due(&self, keys: &Keys, reason: impl FnOnce() -> String) {
+        if self.notice.take_if_due(Instant::now()) {
+            emit_waiting(self.client, keys, &reason());
         }
     }
 
@@ -216,7 +283,6 @@ impl Call {
     /// - `pause` maps the time spent so far to the pause after an attempt that returned `None`.
     pub(super) fn poll<T>(
         &self,
-        client: &ClientInner,
         keys: &Keys,
         obstacle: Obstacle,
         pause: impl Fn(Duration) -> Duration,
@@ -230,8 +296,7 @@ impl Call {
                 Ok(None) => self.on_busy(obstacle.clone()),
                 Err(failure) => self.on_failure(failure.with_delivery(Delivery::NotApplied))?,
             };
-            let give_up_at = self.seen.borrow().give_up_at(&self.deadline);
-            let delay = match state.on(setback, give_up_at, Instant::now()) {
+            let delay = match state.on(setback, self.give_up_at(), Instant::now()) {
                 Action::GiveUp => return Err(self.give_up().error),
                 Action::Pause(limit) if setback == Setback::Busy => {
                     limit.min(pause(start.elapsed()))
@@ -239,29 +304,25 @@ impl Call {
                 Action::Pause(backoff) | Action::Restart(backoff) => backoff,
                 Action::RestartNow => Duration::ZERO,
             };
-            self.report_outage(client, keys);
+            self.report_outage(keys);
             self.recv(&never::<()>(), Some(Instant::now() + delay))?;
         }
     }
 
     /// Fails if the current thread holds the lock, unless the call has a timeout.
-    pub(super) fn check_not_held(&self, client: &ClientInner, keys: &Keys) -> Result<()> {
-        if !self.has_timeout() && client.is_held_by_current_thread(keys) {
+    fn check_not_held(&self, keys: &Keys) -> Result<()> {
+        if !self.has_timeout() && self.client.is_held_by_current_thread(keys) {
             return Err(self.deadlock_error(Deadlock::AlreadyHeld));
         }
         Ok(())
     }
 
     /// Adds the current thread to the wait-for graph, unless waiting for the lock would deadlock.
-    pub(super) fn register_waiter(
-        &self,
-        client: &ClientInner,
-        request: &AcquireRequest,
-    ) -> Result<deadlock::Edge> {
-        self.check_not_held(client, &request.keys)?;
-        let now = client.context.clock.now();
+    pub(super) fn register_waiter(&self, request: &AcquireRequest) -> Result<deadlock::Edge> {
+        self.check_not_held(&request.keys)?;
+        let now = self.client.context.clock.now();
         let waiting = Waiting {
-            lock: client.lock_id(&request.keys),
+            lock: self.client.lock_id(&request.keys),
             mode: request.mode,
             has_deadline: !self.deadline.waits_for_holder() || self.deadline.at.is_some(),
         };
@@ -287,19 +348,92 @@ fn cancelled() -> Error {
     Error::new(ErrorKind::Cancelled, "the wait was cancelled")
 }
 
+/// Returns an event of a call, which has no fencing token yet.
+fn event(keys: &Keys, kind: EventKind) -> Event {
+    Event {
+        name: keys.name.clone(),
+        lock_kind: keys.kind,
+        fencing_token: None,
+        kind,
+    }
+}
+
+/// Emits the `Waiting` event, without blocking on the logger.
+pub(super) fn emit_waiting(client: &ClientInner, keys: &Keys, reason: &str) {
+    let reason = match &*client.settings.namespace {
+        "" => format!("{reason}; see `leasehold list`"),
+        name => format!("{reason}; see `leasehold list --namespace {name:?}`"),
+    };
+    let waiting = event(keys, EventKind::Waiting { reason });
+    client.context.telemetry.emit_deferred(waiting);
+}
+
+/// Decides when a call emits its one `Waiting` event.
+///
+/// Wherever the call waits, it calls `on_busy`, wakes up when the event is `due`, and then calls
+/// [`Call::emit_if_due`].
+#[derive(Clone)]
+pub(super) struct Notice {
+    state: Cell<State>,
+    /// When the call times out, after which it is no longer waiting.
+    timeout: Option<Instant>,
+}
+
+/// A notice passes through these states in order, and never goes back.
+#[derive(Clone, Copy)]
+enum State {
+    /// The call has not found a lock busy yet.
+    Uncontended,
+    /// The event is due at this time, unless the call has timed out by then.
+    Due(Instant),
+    Emitted,
+}
+
+impl Notice {
+    fn new(timeout: Option<Instant>) -> Self {
+        Self {
+            state: Cell::new(State::Uncontended),
+            timeout,
+        }
+    }
+
+    /// Notes that the call has found a lock busy. The delay counts from the first time.
+    pub(super) fn on_busy(&self, now: Instant) {
+        if let State::Uncontended = self.state.get() {
+            self.state.set(State::Due(now + LONG_WAIT));
+        }
+    }
+
+    /// Returns when the event is due, if it is pending.
+    pub(super) fn due(&self) -> Option<Instant> {
+        match self.state.get() {
+            State::Due(at) if self.timeout.is_none_or(|timeout| at < timeout) => Some(at),
+            _ => None,
+        }
+    }
+
+    fn take_if_due(&self, now: Instant) -> bool {
+        let is_due = self.due().is_some_and(|at| at <= now);
+        if is_due {
+            self.state.set(State::Emitted);
+        }
+        is_due
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Client;
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     fn client(max_wait: Duration) -> Client {
         let builder = Client::builder().url("redis://127.0.0.1/");
         builder.max_wait(max_wait).build().unwrap()
     }
 
-    fn start(client: &Client, wait: Wait) -> Call {
+    fn start(client: &Client, wait: Wait) -> Call<'_> {
         Call::start(&wait, &client.inner, LeasePolicy::Fixed(HOUR))
     }
 
@@ -318,5 +452,29 @@ mod tests {
         let at = Instant::now() + HOUR;
         let deadline = start(&client, Wait::until(at)).deadline;
         assert_eq!((deadline.at, deadline.timeout_at), (Some(at), Some(at)));
+    }
+
+    #[test]
+    fn event_is_due_once_two_seconds_after_the_lock_was_first_busy() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let notice = Notice::new(None);
+        assert!(!notice.take_if_due(at(5000)));
+
+        notice.on_busy(at(5000));
+        notice.on_busy(at(6000));
+        assert!(!notice.take_if_due(at(6999)));
+        assert!(notice.take_if_due(at(7000)));
+
+        notice.on_busy(at(8000));
+        assert_eq!(notice.due(), None);
+    }
+
+    #[test]
+    fn call_that_times_out_first_emits_nothing() {
+        let start = Instant::now();
+        let notice = Notice::new(Some(start + LONG_WAIT));
+        notice.on_busy(start);
+        assert!(!notice.take_if_due(start + 2 * LONG_WAIT));
     }
 }

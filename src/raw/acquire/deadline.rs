@@ -1,6 +1,16 @@
-//! When a wait gives up.
+//! How much time a call has.
+//!
+//! A timeout limits only the wait for other holders. After it, a call may still have to lock the
+//! rest of a set or to roll back. A [`Deadline`] therefore answers two questions:
+//!
+//! - When does the call stop waiting? At its timeout, or when an outage has lasted too long.
+//! - By when must its requests have ended? At the *cutoff*, which is one allowance after the
+//!   timeout or the server's latest answer. Nothing but an answer moves it, so all the steps that
+//!   run into an unresponsive server share that allowance.
 
 use std::time::{Duration, Instant};
+
+use crate::timing::{MAX_OVERRUN, ROLLBACK_RESERVE, ROLLBACK_TIMEOUT, earliest};
 
 /// The time limits of a wait that has started.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +30,9 @@ pub(super) struct Deadline {
     /// Replaces `max_outage` until the servers have replied once, because their address may simply
     /// be wrong.
     pub(super) max_outage_before_contact: Option<Duration>,
+    /// The cutoff before any answer. `None` if the call waits without a timeout.
+    first_cutoff: Option<Instant>,
+    allowance: Duration,
 }
 
 impl Deadline {
@@ -33,7 +46,26 @@ impl Deadline {
             timeout_at: None,
             max_outage: Some(max_outage),
             max_outage_before_contact: Some(max_outage),
+            first_cutoff: None,
+            allowance: MAX_OVERRUN,
         }
+    }
+
+    /// Derives the cutoff from the timeout. A call that has no time to wait gets a whole `budget`,
+    /// which is the time for connecting and one round trip.
+    pub(super) fn with_cutoff(mut self, budget: Duration) -> Self {
+        let mut from = self.timeout_at;
+        if self.is_immediate || from == Some(self.started_at) {
+            from = Some(self.started_at);
+            self.allowance = budget + ROLLBACK_TIMEOUT;
+        }
+        self.first_cutoff = from.and_then(|from| from.checked_add(self.allowance));
+        self
+    }
+
+    /// Returns the cutoff, given the time of the server's latest answer.
+    pub(super) fn cutoff(&self, answered_at: Instant) -> Option<Instant> {
+        Some(self.first_cutoff?.max(answered_at + self.allowance))
     }
 
     /// Whether the caller joins the queue if it finds the lock busy.
@@ -54,8 +86,21 @@ impl Deadline {
             self.max_outage_before_contact
         };
         let outage_ends = limit.map(|limit| since.max(self.started_at) + limit);
-        self.at.into_iter().chain(outage_ends).min()
+        earliest(self.at, outage_ends)
     }
+}
+
+/// Returns the cutoff for a request that can go unanswered although the call's rollbacks would get
+/// through. If it used up all the time, those would be left to the background, and the program may
+/// exit before they are sent.
+pub(super) fn before_rollbacks(cutoff: Option<Instant>) -> Option<Instant> {
+    cutoff.map(|cutoff| cutoff - ROLLBACK_RESERVE)
+}
+
+/// Returns the cutoff for a rollback that must not keep its caller waiting for long.
+pub(super) fn hurried(cutoff: Option<Instant>) -> Instant {
+    let soon = Instant::now() + ROLLBACK_TIMEOUT;
+    cutoff.map_or(soon, |cutoff| cutoff.min(soon))
 }
 
 #[cfg(test)]
@@ -67,13 +112,29 @@ mod tests {
     fn wait_ends_at_the_timeout_or_the_outage_limit_whichever_is_first() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let deadline = Deadline {
-            at: Some(at(8)),
-            ..Deadline::without_timeout(start, Duration::from_secs(5))
-        };
+        let mut deadline = Deadline::without_timeout(start, Duration::from_secs(5));
+        deadline.at = Some(at(8));
         assert_eq!(deadline.during_outage(at(1), true), Some(at(6)));
         assert_eq!(deadline.during_outage(at(4), true), Some(at(8)));
         assert!(!deadline.has_passed(at(8) - Duration::from_nanos(1)));
         assert!(deadline.has_passed(at(8)));
+    }
+
+    #[test]
+    fn cutoff_follows_the_timeout_or_the_last_answer() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        for (timeout, answer, expected) in [
+            (None, 100, None),
+            (Some(500), 100, Some(1300)),
+            (Some(500), 900, Some(1700)),
+            (Some(0), 0, Some(4400)),
+            (Some(0), 900, Some(5300)),
+        ] {
+            let mut deadline = Deadline::without_timeout(start, Duration::ZERO);
+            deadline.timeout_at = timeout.map(at);
+            let deadline = deadline.with_cutoff(Duration::from_secs(4));
+            assert_eq!(deadline.cutoff(at(answer)), expected.map(at));
+        }
     }
 }

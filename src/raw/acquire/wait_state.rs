@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::deadline::Deadline;
-use crate::timing::{Backoff, POLL_INTERVAL};
+use crate::timing::{Backoff, POLL_INTERVAL, cap};
 
 /// The initial backoff after a failure, which doubles up to [`POLL_INTERVAL`].
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
@@ -71,20 +71,13 @@ impl WaitState {
                 return Action::GiveUp;
             }
             *self = Self::new(self.deadline);
-            return Action::Pause(self.cap_at_deadline(POLL_INTERVAL, now));
+            return Action::Pause(cap(POLL_INTERVAL, now, self.deadline.at));
         }
         let pause = self.backoff.next_pause(now, self.deadline.at);
         if setback == Setback::Rejected {
             Action::Pause(pause)
         } else {
             Action::Restart(pause)
-        }
-    }
-
-    fn cap_at_deadline(&self, pause: Duration, now: Instant) -> Duration {
-        match self.deadline.at {
-            Some(at) => pause.min(at.saturating_duration_since(now)),
-            None => pause,
         }
     }
 }
@@ -101,11 +94,10 @@ mod tests {
     fn check(until: Option<u32>, is_try: bool, steps: &[(u32, Setback, Action)]) {
         let start = Instant::now();
         let until = until.map(|ms| start + ms * MS);
-        let mut state = WaitState::new(Deadline {
-            is_immediate: is_try,
-            at: until,
-            ..Deadline::without_timeout(start, 5000 * MS)
-        });
+        let mut deadline = Deadline::without_timeout(start, 5000 * MS);
+        deadline.is_immediate = is_try;
+        deadline.at = until;
+        let mut state = WaitState::new(deadline);
         for (at, setback, expected) in steps {
             let action = state.on(*setback, until, start + *at * MS);
             assert_eq!(action, *expected, "after {setback:?} at {at} ms");
