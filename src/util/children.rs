@@ -7,6 +7,8 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::process::{WaitId, WaitIdOptions, waitid};
 
+use super::proc_stat::ProcStat;
+
 /// The children that supervise our test servers, and do none of the application's work.
 pub(crate) static IGNORED: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 
@@ -32,13 +34,12 @@ pub(crate) fn has_running_child() -> bool {
 fn children_from_procfs() -> Option<Vec<u32>> {
     let mut children = Vec::new();
     for entry in fs::read_dir("/proc").ok()?.flatten() {
-        // The format is `PID (NAME) STATE PARENT …`, and the name may contain any byte.
-        let stat = fs::read(entry.path().join("stat")).unwrap_or_default();
-        let stat = String::from_utf8_lossy(&stat);
-        if let Some((pid, rest)) = stat.split_once(' ')
-            && let Some((_, fields)) = rest.rsplit_once(')')
+        if let Ok(pid) = entry.file_name().to_string_lossy().parse()
+            && let Some(stat) = ProcStat::read(pid)
+            && stat.parent.cast_unsigned() == process::id()
+            && stat.state != 'Z'
         {
-            children.extend(running_child(&format!("{pid} {fields}")));
+            children.push(pid);
         }
     }
     Some(children)
@@ -62,7 +63,7 @@ fn children_from_ps() -> Option<Vec<u32>> {
     Some(children.filter(|pid| *pid != own).collect())
 }
 
-/// Parses `PID STATE PARENT`, and returns the PID if that is our child and not a zombie.
+/// Parses a row of `ps`, and returns the PID if that is our child and not a zombie.
 fn running_child(row: &str) -> Option<u32> {
     let mut fields = row.split_whitespace();
     let pid = fields.next()?.parse().ok()?;

@@ -62,7 +62,7 @@ impl Clock {
     #[cfg_attr(not(all(feature = "testing", unix)), allow(dead_code))]
     pub(crate) fn advance(&self, duration: Duration) {
         // Two years outlast every lease, and leave the clock room to keep running.
-        const LIMIT: Duration = Duration::from_secs(2 * 365 * 24 * 3600);
+        const LIMIT: Duration = Duration::from_hours(2 * 365 * 24);
         let nanos = duration.min(LIMIT).as_nanos() as u64;
         self.offset
             .update(Ordering::Relaxed, Ordering::Relaxed, |offset| {
@@ -73,12 +73,14 @@ impl Clock {
 
 #[cfg(unix)]
 fn read() -> u64 {
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    const CLOCK: rustix::time::ClockId = rustix::time::ClockId::Boottime;
-    // The monotonic clock includes suspend on macOS, and is the closest substitute elsewhere.
-    #[cfg(not(any(target_os = "linux", target_os = "android")))]
-    const CLOCK: rustix::time::ClockId = rustix::time::ClockId::Monotonic;
-    let t = rustix::time::clock_gettime(CLOCK);
+    use rustix::time::{ClockId, clock_gettime};
+
+    const CLOCK: ClockId = cfg_select! {
+        any(target_os = "linux", target_os = "android") => ClockId::Boottime,
+        // This includes suspend on macOS, and is the closest substitute elsewhere.
+        _ => ClockId::Monotonic,
+    };
+    let t = clock_gettime(CLOCK);
     // Neither field can be negative.
     (t.tv_sec as u64) * 1_000_000_000 + t.tv_nsec as u64
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
+use leasehold::__private::ProcStat;
 use rustix::process::{Pid, getpid};
 
 /// Orders processes by age: the start time in clock ticks, and within one tick the PID.
@@ -23,7 +24,17 @@ pub(crate) struct ProcessInfo {
 
 impl ProcessInfo {
     pub(crate) fn read(pid: Pid) -> Option<Self> {
-        parse_stat(pid, &fs::read(format!("/proc/{pid}/stat")).ok()?)
+        let raw = pid.as_raw_nonzero().get();
+        let stat = ProcStat::read(raw.cast_unsigned())?;
+        Some(Self {
+            pid,
+            name: stat.name,
+            birth: (stat.start_time, raw),
+            parent: to_pid(stat.parent),
+            group: to_pid(stat.group),
+            session: stat.session,
+            is_zombie: stat.state == 'Z',
+        })
     }
 
     /// Returns when the process started, in clock ticks since boot.
@@ -41,7 +52,7 @@ pub(crate) fn process_table() -> Vec<ProcessInfo> {
     let files = fs::read_dir("/proc").into_iter().flatten().flatten();
     files
         .filter_map(|file| {
-            let pid = parse_pid(file.file_name().to_str()?)?;
+            let pid = to_pid(file.file_name().to_str()?.parse().ok()?)?;
             ProcessInfo::read(pid)
         })
         .collect()
@@ -62,52 +73,7 @@ pub(crate) fn shares_pipe(pid: Pid, pipe: BorrowedFd) -> Option<bool> {
     Some(false)
 }
 
-/// Parses `PID (NAME) STATE PARENT GROUP SESSION …`, where the name may contain any byte. The start time
-/// is field 22.
-fn parse_stat(pid: Pid, stat: &[u8]) -> Option<ProcessInfo> {
-    let stat = String::from_utf8_lossy(stat);
-    let (name, after_name) = stat.split_once('(')?.1.rsplit_once(')')?;
-    let mut fields = after_name.split_whitespace();
-    let state = fields.next()?;
-    let parent = fields.next()?;
-    let group = fields.next()?;
-    let session = fields.next()?.parse().ok()?;
-    // This is field 22 in proc_pid_stat(5), and `session` was field 6.
-    let start_time = fields.nth(15)?.parse().ok()?;
-    Some(ProcessInfo {
-        pid,
-        name: name.into(),
-        birth: (start_time, pid.as_raw_nonzero().get()),
-        parent: parse_pid(parent),
-        group: parse_pid(group),
-        session,
-        is_zombie: state == "Z",
-    })
-}
-
 /// Rejects 0 and -1, which stand for a process in another namespace and for one that has exited.
-fn parse_pid(text: &str) -> Option<Pid> {
-    Pid::from_raw(text.parse().ok().filter(|pid| *pid > 0)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn process_name_cannot_hide_a_process() {
-        let pid = Pid::from_raw(7).unwrap();
-        let expected = ProcessInfo {
-            pid,
-            name: "\u{fffd}) Z 1 1\n".into(),
-            birth: (22, 7),
-            parent: Pid::from_raw(5),
-            group: None,
-            session: 6,
-            is_zombie: false,
-        };
-        let stat = b"7 (\xff) Z 1 1\n) S 5 -1 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23";
-        let entry = parse_stat(pid, stat);
-        assert_eq!(entry, Some(expected));
-    }
+fn to_pid(raw: i32) -> Option<Pid> {
+    Pid::from_raw(raw.max(0))
 }

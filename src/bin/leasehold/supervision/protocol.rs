@@ -106,10 +106,10 @@ pub(super) fn receive<T: for<'a> Deserialize<'a>>(socket: &mut impl BufRead) -> 
 
 /// Reads the clock that the library measures leases on. All processes share it.
 pub(super) fn boot_time() -> Duration {
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    const CLOCK: ClockId = ClockId::Boottime;
-    #[cfg(not(any(target_os = "linux", target_os = "android")))]
-    const CLOCK: ClockId = ClockId::Monotonic;
+    const CLOCK: ClockId = cfg_select! {
+        any(target_os = "linux", target_os = "android") => ClockId::Boottime,
+        _ => ClockId::Monotonic,
+    };
     // The reading cannot be negative.
     clock_gettime(CLOCK).try_into().unwrap_or_default()
 }

@@ -16,8 +16,8 @@ use crate::output::text::escape;
 use crate::output::time::{age, exact_timestamp, rounded, timestamp};
 
 /// Bounds on the spread between the hosts' start times that a scheduler can explain.
-const MIN_SPREAD: Duration = Duration::from_secs(60);
-const MAX_SPREAD: Duration = Duration::from_secs(600);
+const MIN_SPREAD: Duration = Duration::from_mins(1);
+const MAX_SPREAD: Duration = Duration::from_mins(10);
 
 /// Reports, if necessary, that the call found the job completed.
 pub(super) fn explain(runner: &Runner, options: &Once, skip: Skip) {
@@ -62,7 +62,7 @@ pub(super) fn explain(runner: &Runner, options: &Once, skip: Skip) {
         |attempt: &Attempt| attempt != success && attempt.occurrence == success.occurrence;
     let should_be_on_time =
         options.schedule.is_some() && !is_terminal && !history.iter().any(is_retry);
-    let hint = if has_defaults && elapsed > Duration::from_secs(3600) {
+    let hint = if has_defaults && elapsed > Duration::from_hours(1) {
         // Without a schedule, a nightly job would silently run only once.
         "pass --schedule if the job recurs, or --keep forever if it does not"
     } else if has_outlived_keep {
