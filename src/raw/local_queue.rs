@@ -130,16 +130,6 @@ pub(super) struct Outage {
     pub(super) failure: Failure,
 }
 
-impl Outage {
-    pub(super) fn new(failure: Failure, now: Instant) -> Self {
-        Self {
-            since: now,
-            counts_from: now,
-            failure,
-        }
-    }
-}
-
 /// A thread's turn to acquire the lock.
 pub(super) struct Turn {
     /// `None` if the thread bypasses the local queue.

@@ -4,16 +4,13 @@
 //! who holds the lock until when, and what the application is told about its [`Predecessor`].
 
 use std::fmt;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::fencing::FencingToken;
 use crate::options::{LeaseOptions, LeasePolicy};
 use crate::participant::Participant;
-use crate::protocol::{
-    Crash, Grant, Holder, Identity, Keys, LockKind, Mode, Owner, RenewalPlan, StoredValue,
-};
+use crate::protocol::{Crash, Holder, Keys, LockKind, Mode, RenewalPlan, StoredValue};
 use crate::util::clock::BootTime;
 
 /// Which lock to acquire, and how to hold it.
@@ -94,40 +91,6 @@ pub(crate) struct Acquisition {
     /// A shared value, if it has come with the grant.
     #[cfg_attr(not(feature = "serde"), allow(dead_code))]
     pub(super) value: Option<StoredValue>,
-}
-
-impl Acquisition {
-    /// Accepts a grant. The lease counts from the start of `round_trip`, because the server may
-    /// have granted it at any time between the request and the reply.
-    pub(super) fn new(
-        request: &AcquireRequest,
-        (mut owner, identity): (Owner, Identity),
-        grant: Grant,
-        round_trip: Range<BootTime>,
-        was_contended: bool,
-    ) -> Self {
-        owner.attempt = grant.attempt;
-        // Permits are independent of each other, so they have no predecessor.
-        let previous_crash = if request.mode.is_semaphore() {
-            None
-        } else {
-            grant.past.crash
-        };
-        Self {
-            holder: Holder {
-                fencing_token: grant.fencing_token,
-                owner,
-                identity,
-            },
-            previous_crash,
-            was_contended,
-            sent_at: round_trip.start,
-            received_at: round_trip.end,
-            deadline: deadline_after(round_trip.start, request.options.lease.initial_ttl()),
-            handoffs: 0,
-            value: grant.value,
-        }
-    }
 }
 
 /// How the previous holder of a lock left its critical section.

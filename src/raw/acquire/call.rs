@@ -42,7 +42,7 @@ pub(super) struct Call<'a> {
     pub(super) seen: RefCell<LastSeen>,
     /// Any one of these ends the wait with `Cancelled`.
     pub(super) cancellations: Vec<Arc<Signal>>,
-    pub(super) notice: Notice,
+    notice: Cell<Notice>,
     pub(super) missing_ttls: Rc<MissingTtls>,
     pub(super) sightings: Arc<Sightings>,
     /// Makes an exit wait until the call has left its queue.
@@ -87,7 +87,7 @@ impl<'a> Call<'a> {
             spans_shards: false,
             seen: RefCell::default(),
             cancellations: signals.cloned().collect(),
-            notice: Notice::new(deadline.at),
+            notice: Cell::new(Notice::Uncontended),
             missing_ttls: Rc::default(),
             sightings: Arc::default(),
             _unfinished: exit.unfinished.add(),
@@ -180,7 +180,7 @@ impl<'a> Call<'a> {
 
     pub(super) fn on_busy(&self, obstacle: Obstacle) -> Setback {
         self.seen.borrow_mut().on_busy(obstacle);
-        self.notice.on_busy(Instant::now());
+        self.begin_notice(Instant::now());
         Setback::Busy
     }
 
@@ -262,6 +262,21 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Notes that the call has found a lock busy. The delay counts from the first time.
+    pub(super) fn begin_notice(&self, now: Instant) {
+        if let Notice::Uncontended = self.notice.get() {
+            self.notice.set(Notice::Due(now + LONG_WAIT));
+        }
+    }
+
+    /// Returns when the `Waiting` event is due, if it is pending.
+    pub(super) fn notice_due(&self) -> Option<Instant> {
+        match self.notice.get() {
+            Notice::Due(at) if !self.deadline.has_passed(at) => Some(at),
+            _ => None,
+        }
+    }
+
     /// Emits `Waiting` if it is due, for a lock that is busy because of `reason`.
     ///
     /// The logger runs on another thread, because it may block. If it ran on this one:
@@ -270,7 +285,8 @@ impl<'a> Call<'a> {
     /// 2. The holder stops its watchdog, and hands the lock off to this thread.
     /// 3. The lease expires, because it gets a new watchdog only when this thread continues.
     pub(super) fn emit_if_due(&self, keys: &Keys, reason: impl FnOnce() -> String) {
-        if self.notice.take_if_due(Instant::now()) {
+        if self.notice_due().is_some_and(|at| at <= Instant::now()) {
+            self.notice.set(Notice::Emitted);
             emit_waiting(self.client, keys, &reason());
         }
     }
@@ -368,20 +384,12 @@ pub(super) fn emit_waiting(client: &ClientInner, keys: &Keys, reason: &str) {
     client.context.telemetry.emit_deferred(waiting);
 }
 
-/// Decides when a call emits its one `Waiting` event.
+/// The one `Waiting` event of a call. It passes through these states in order, and never goes back.
 ///
-/// Wherever the call waits, it calls `on_busy`, wakes up when the event is `due`, and then calls
-/// [`Call::emit_if_due`].
-#[derive(Clone)]
-pub(super) struct Notice {
-    state: Cell<State>,
-    /// When the call times out, after which it is no longer waiting.
-    timeout: Option<Instant>,
-}
-
-/// A notice passes through these states in order, and never goes back.
+/// Wherever the call waits, it calls [`Call::begin_notice`], wakes up at [`Call::notice_due`], and
+/// then calls [`Call::emit_if_due`].
 #[derive(Clone, Copy)]
-enum State {
+enum Notice {
     /// The call has not found a lock busy yet.
     Uncontended,
     /// The event is due at this time, unless the call has timed out by then.
@@ -389,42 +397,11 @@ enum State {
     Emitted,
 }
 
-impl Notice {
-    fn new(timeout: Option<Instant>) -> Self {
-        Self {
-            state: Cell::new(State::Uncontended),
-            timeout,
-        }
-    }
-
-    /// Notes that the call has found a lock busy. The delay counts from the first time.
-    pub(super) fn on_busy(&self, now: Instant) {
-        if let State::Uncontended = self.state.get() {
-            self.state.set(State::Due(now + LONG_WAIT));
-        }
-    }
-
-    /// Returns when the event is due, if it is pending.
-    pub(super) fn due(&self) -> Option<Instant> {
-        match self.state.get() {
-            State::Due(at) if self.timeout.is_none_or(|timeout| at < timeout) => Some(at),
-            _ => None,
-        }
-    }
-
-    fn take_if_due(&self, now: Instant) -> bool {
-        let is_due = self.due().is_some_and(|at| at <= now);
-        if is_due {
-            self.state.set(State::Emitted);
-        }
-        is_due
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Client;
+    use crate::protocol::LockKind;
 
     const HOUR: Duration = Duration::from_hours(1);
 
@@ -455,26 +432,31 @@ mod tests {
     }
 
     #[test]
-    fn event_is_due_once_two_seconds_after_the_lock_was_first_busy() {
-        let start = Instant::now();
-        let at = |millis| start + Duration::from_millis(millis);
-        let notice = Notice::new(None);
-        assert!(!notice.take_if_due(at(5000)));
+    fn event_is_due_once_two_seconds_after_the_lock_was_first_busy() -> Result<()> {
+        let client = client(HOUR);
+        let keys = Keys::new("", "a".into(), LockKind::Mutex)?;
+        let call = start(&client, Wait::default());
+        assert_eq!(call.notice_due(), None);
 
-        notice.on_busy(at(5000));
-        notice.on_busy(at(6000));
-        assert!(!notice.take_if_due(at(6999)));
-        assert!(notice.take_if_due(at(7000)));
+        let now = Instant::now();
+        call.begin_notice(now - LONG_WAIT);
+        call.begin_notice(now);
+        assert_eq!(call.notice_due(), Some(now));
+        call.emit_if_due(&keys, String::new);
+        call.begin_notice(now);
+        assert_eq!(call.notice_due(), None);
 
-        notice.on_busy(at(8000));
-        assert_eq!(notice.due(), None);
+        let early = start(&client, Wait::default());
+        early.begin_notice(now + HOUR / 2);
+        early.emit_if_due(&keys, || panic!("the event is not due yet"));
+        Ok(())
     }
 
     #[test]
     fn call_that_times_out_first_emits_nothing() {
-        let start = Instant::now();
-        let notice = Notice::new(Some(start + LONG_WAIT));
-        notice.on_busy(start);
-        assert!(!notice.take_if_due(start + 2 * LONG_WAIT));
+        let client = client(LONG_WAIT);
+        let call = start(&client, Wait::default());
+        call.begin_notice(call.deadline.started_at);
+        assert_eq!(call.notice_due(), None);
     }
 }

@@ -114,8 +114,8 @@ impl RawMultiGuard {
             }
         });
         // The loss of an earlier lock cancels the wait. The caller needs to hear of the loss,
-        // rather than of a cancellation that it never asked for.
-        // A plain `check` would wait for an exit, which in turn waits for this call.
+        // rather than of a cancellation that it never asked for. A plain `check` would wait for an
+        // exit, which in turn waits for this call.
         self.leases.iter().try_for_each(Lease::check_promptly)?;
         result
     }

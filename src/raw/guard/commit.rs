@@ -9,7 +9,7 @@
 //! |---|---|---|---|
 //! | A transaction | Only if it is a read | An outage | Before the limit |
 //! | A job's outcome | Yes | One TTL, up to [`MAX_CONFIRM_TIME`] | At the limit |
-//! | A shared value that has not been written | As in the next row | An outage | At the limit |
+//! | A shared value that has not been written | Yes, as in the next row | An outage | At the limit |
 //! | A shared value that may have been | Yes, to find its receipt | The rest of the lease | Before the limit |
 
 use std::sync::atomic::Ordering;

@@ -1,7 +1,7 @@
-//! Keeps a lease alive while its grant, `extend` or downgrade is held for a verdict on the replicas.
+//! Keeps a lease alive while its grant, `extend` or downgrade is held for a verdict on replicas.
 //!
-//! That takes seconds, during which no watchdog renews the lease, so the caller does. Those renewals
-//! wait for no replica, and a failover can therefore undo them:
+//! That takes seconds, during which no watchdog renews the lease, so the caller does. Those
+//! renewals wait for no replica, and a failover can therefore undo them:
 //!
 //! 1. The replica is promoted, and the request is held.
 //! 2. The caller renews the lease on the old primary, and moves its deadline.
@@ -143,10 +143,8 @@ impl<'a> HeldLease<'a> {
 
     /// Renews the lease as a watchdog would.
     fn renew(&self) -> Result<(), Failure> {
-        let mut renew = Renew {
-            withdrawn: Some(Arc::default()),
-            ..self.renew.clone()
-        };
+        let mut renew = self.renew.clone();
+        renew.withdrawn = Some(Arc::default());
         let mut budget = self.backend.budget();
         let mut extension = None;
         if let Some(lease) = self.lease {

@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use super::state::{LeaseState, Report};
 use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::options::LeasePolicy;
-use crate::protocol::{Renew, Shorten};
+use crate::protocol::Shorten;
 use crate::raw::request::drift;
 use crate::telemetry::EventKind;
 use crate::timing::{MAX_RESTORE_PAUSE, PRIMARY_POLL_INTERVAL, RESTORE_DELAY, RESTORE_ROUNDS};
@@ -406,15 +406,12 @@ fn renew_and_emit(lease: &LeaseState, stop: &Arc<Signal>, report_loss: Report) -
 pub(super) fn renew(lease: &LeaseState, stop: &Arc<Signal>, report_loss: Report) -> Result<()> {
     lease.check_with(report_loss)?;
     let backend = lease.backend()?;
-    let (renew, extension) = lease.renewal(lease.policy().ttl());
+    let (mut renew, extension) = lease.renewal(lease.policy().ttl());
     let timeout = renewal_timeout(lease.policy(), lease.remaining());
     // The request may have to wait for a connection before its own timeout starts.
     let give_up_at = Instant::now() + lease.remaining() * 3 / 4;
     let budget = backend.config.timeouts.budget_until(give_up_at, timeout);
-    let renew = Renew {
-        withdrawn: Some(stop.clone()),
-        ..renew
-    };
+    renew.withdrawn = Some(stop.clone());
     let ownership = backend
         .store
         .renew(&renew, budget, &budget)
@@ -511,8 +508,8 @@ impl Pending {
 // Missing Redlock votes.
 
 /// Sleeps `until` then, or until one of `signals` is sent. Meanwhile, it runs a few *rounds*, in
-/// which it asks the nodes that lack the holder's vote to restore it. A round sends nothing if every
-/// node has the vote.
+/// which it asks the nodes that lack the holder's vote to restore it. A round sends nothing if
+/// every node has the vote.
 ///
 /// The first round follows after `delay`. Rounds thus run a moment after the acquire, and again
 /// whenever the watchdog goes back to sleep. They also follow a failed renewal, which may have
