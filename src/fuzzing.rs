@@ -7,6 +7,7 @@ use crate::inspect::LockKind;
 use crate::protocol::{
     AcquireReply, Crash, Keys, Ownership, RunReply, Snapshot, validate_namespace,
 };
+use crate::util::slot::slot_of;
 use crate::{Error, Predecessor};
 
 /// Returns the keys of all valid locks with this name, and asserts that they share a cluster slot.
@@ -26,7 +27,7 @@ pub fn keys(namespace: &str, name: &str) -> Vec<String> {
     .flat_map(|keys| keys.all().into_iter().map(String::from).collect::<Vec<_>>())
     .collect();
     for key in &all {
-        assert_eq!(Keys::slot_of(key), Keys::slot_of(&all[0]), "{all:?}");
+        assert_eq!(slot_of(key), slot_of(&all[0]), "{all:?}");
     }
     all
 }

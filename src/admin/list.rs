@@ -7,11 +7,11 @@ use redis::{InfoDict, Value};
 
 use super::inspect::{LockInfo, describe_lock, describe_set};
 use super::{glob, is_cluster, pipeline, query};
-use crate::backend::pipeline::failed;
-use crate::backend::{Backend, Node, TopologyKind};
+use crate::backend::{Backend, TopologyKind};
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Inspect, Keys, LockKind, Question, Snapshot};
 use crate::raw::{ClientHandle, RawLock};
+use crate::transport::{Node, Pipeline};
 
 /// The keys per `SCAN`. A step of this size keeps the server busy for a few milliseconds.
 const SCAN_COUNT: &str = "5000";
@@ -31,7 +31,7 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
                 let inspect = Inspect::new(keys, Question::All);
                 backend.store.begin_inspect(inspect, budget, pipeline)
             }
-            Err(error) => failed(error),
+            Err(error) => Pipeline::failed(error),
         }
     });
     let mut locks = Vec::new();

@@ -14,11 +14,11 @@ pub(crate) use inspect::{inspect, inspect_set, is_locked, summarize};
 pub(crate) use list::{list, scan};
 use redis::{FromRedisValue, InfoDict};
 
-use crate::backend::pipeline::{PendingReply, Pipeline, begin_all};
-use crate::backend::{Backend, Budget, Cause, Failure, Node};
+use crate::backend::Backend;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{self, GetHistory, Inspect, Question, StoredHistory};
 use crate::raw::{ClientInner, RawLock};
+use crate::transport::{Budget, Cause, Failure, Node, PendingReply, Pipeline};
 
 /// How many requests [`pipeline`] sends before it reads their replies.
 pub(crate) const PIPELINE_DEPTH: usize = 128;
@@ -59,7 +59,7 @@ pub(crate) fn pipeline<'a, T, R>(
 ) -> impl Iterator<Item = Result<R, Failure>> {
     items.chunks(PIPELINE_DEPTH).flat_map(move |batch| {
         let budget = backend.budget();
-        let replies = begin_all(batch, |item, pipeline| begin(item, budget, pipeline));
+        let replies = Pipeline::begin_all(batch, |item, pipeline| begin(item, budget, pipeline));
         replies
             .into_iter()
             .map(move |reply| reply(budget.restarted()))
@@ -70,7 +70,7 @@ pub(crate) fn pipeline<'a, T, R>(
 pub(crate) fn end_quarantine(client: &ClientInner) -> Result<()> {
     client.check_not_forked()?;
     let backend = &client.backend;
-    if backend.config.quarantine().is_none() {
+    if backend.quarantine().is_none() {
         return Err(Error::invalid(
             "this client uses neither Redlock nor a restart quarantine",
         ));

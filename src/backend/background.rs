@@ -24,14 +24,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::budget::{Budget, Timeouts};
-use super::config::NodeConfig;
-use super::failure::Failure;
 use super::follow_up::{FollowUp, Hazard, Origin, follow_up};
-use super::pipeline::{PendingReply, Pipeline, begin_all};
 use super::unsettled::Unsettled;
 use crate::protocol::{Cleanup, Keys, Ownership};
 use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY};
+use crate::transport::{Budget, Failure, PendingReply, Pipeline, Timeouts};
 use crate::util::counter::{Counted, Counter, wait_until};
 use crate::util::worker::{Inbox, Worker};
 
@@ -62,7 +59,7 @@ pub(crate) trait CleanupTarget: Send + Sync + 'static {
 
     /// Sends one cleanup, and waits for the result.
     fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
-        let mut replies = begin_all([cleanup], |cleanup, pipeline| {
+        let mut replies = Pipeline::begin_all([cleanup], |cleanup, pipeline| {
             self.begin_cleanup(cleanup, budget, pipeline)
         });
         replies.remove(0)(budget)
@@ -105,13 +102,18 @@ struct Pending {
 }
 
 impl BackgroundWorker {
-    pub(crate) fn new(target: Arc<dyn CleanupTarget>, config: &NodeConfig) -> Arc<Self> {
+    pub(super) fn new(
+        target: Arc<dyn CleanupTarget>,
+        unsettled: Arc<Unsettled>,
+        timeouts: Timeouts,
+        max_ttl: Option<Duration>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             target,
-            timeouts: config.timeouts,
-            lifetime: config.max_ttl.unwrap_or(DEFAULT_LIFETIME),
+            timeouts,
+            lifetime: max_ttl.unwrap_or(DEFAULT_LIFETIME),
             worker: Worker::new("leasehold-clean"),
-            unsettled: config.unsettled.clone(),
+            unsettled,
             pending: Counter::default(),
             unanswered: Counter::default(),
             has_retries: AtomicBool::new(false),
@@ -225,7 +227,7 @@ impl BackgroundWorker {
         let mut depth = 1;
         'round: while !due.is_empty() {
             let budget = self.timeouts.budget_within(REQUEST_TIMEOUT);
-            let replies = begin_all(due.iter().take(depth), |pending, pipeline| {
+            let replies = Pipeline::begin_all(due.iter().take(depth), |pending, pipeline| {
                 self.target
                     .begin_cleanup(&pending.cleanup, budget, pipeline)
             });

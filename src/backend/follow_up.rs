@@ -26,8 +26,8 @@
 
 use std::time::Duration;
 
-use super::failure::Failure;
 use crate::timing::{FAILOVER_DELAY, ROLLBACK_REPEAT_DELAY};
+use crate::transport::Failure;
 
 /// On whose behalf a cleanup was sent. This decides which failures are final.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) enum Hazard {
     /// 3. The acquire arrives, and the server grants a lock that nobody will release.
     LateAcquire,
     /// The confirmation may have come from a primary that has been replaced without the client's
-    /// knowledge. The new one would then keep the lock. See `node/confirmation.rs`.
+    /// knowledge. The new one would then keep the lock. See `transport/node/confirmation.rs`.
     Failover,
 }
 

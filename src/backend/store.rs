@@ -7,16 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::background::CleanupTarget;
-use super::budget::Budget;
-use super::failure::Failure;
 use super::follow_up::Hazard;
-use super::node::{Hold, Node, Notifications};
-use super::pipeline::{PendingReply, Pipeline};
+use super::notifications::Notifications;
 use crate::error::Result;
 use crate::protocol::{
     Acquire, AcquireReply, AcquireSpec, ForceUnlock, GateState, Inspect, Keys, Ownership, Renew,
     Shorten, Snapshot,
 };
+use crate::transport::{Budget, Failure, Hold, Node, PendingReply, Pipeline};
 
 /// The kinds of deployment, as returned by [`Client::topology`](crate::Client::topology).
 ///
@@ -72,7 +70,7 @@ pub(crate) trait LockStore: CleanupTarget {
     /// Returns the nodes that last stored `keys`.
     fn cached_nodes(&self, keys: &Keys) -> Vec<Arc<Node>>;
 
-    /// Whether a blocked claim for `keys` is likely to save time. See `node/blocking.rs`.
+    /// Whether a blocked claim for `keys` is likely to save time. See `transport/node/blocking.rs`.
     fn favors_blocking(&self, keys: &Keys) -> bool;
 
     /// Whether a release to the server of `keys` has just timed out, and no reply has arrived

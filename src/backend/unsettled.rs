@@ -5,16 +5,13 @@
 //! the locks until their leases expire. Each is therefore remembered until the replicas are known to
 //! have it, and the `background` worker sends it again if the primary is replaced instead.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use crate::protocol::Cleanup;
+use crate::transport::{Budget, Hold, Outlook};
 use crate::util::counter::{Counted, Counter};
-
-/// Returns whether a write will last, or `None` if that is not known yet. It does not block, but its
-/// first call may begin an inquiry.
-pub(super) type Outlook = Box<dyn FnMut() -> Option<bool> + Send>;
 
 /// The unsettled cleanups of one client.
 #[derive(Default)]
@@ -31,14 +28,35 @@ struct Entry {
     _counted: Counted,
 }
 
-impl Unsettled {
-    pub(super) fn add(&self, cleanup: Cleanup, outlook: Outlook) {
-        self.entries.lock().push(Entry {
-            cleanup,
+/// The ordinary hold of a cleanup, which also remembers what to resend if the replicas may lack it.
+struct Tracker<'a, F> {
+    unsettled: &'a Unsettled,
+    repetition: F,
+    budget: Budget,
+}
+
+impl<F: Fn() -> Cleanup> Hold for Tracker<'_, F> {
+    fn time_left(&self, waited: Duration) -> Duration {
+        self.budget.time_left(waited)
+    }
+
+    fn track(&self, outlook: Outlook) {
+        self.unsettled.entries.lock().push(Entry {
+            cleanup: (self.repetition)(),
             added_at: Instant::now(),
             outlook,
-            _counted: self.count.add(),
+            _counted: self.unsettled.count.add(),
         });
+    }
+}
+
+impl Unsettled {
+    pub(super) fn tracker(&self, repetition: impl Fn() -> Cleanup, budget: Budget) -> impl Hold {
+        Tracker {
+            unsettled: self,
+            repetition,
+            budget,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -53,7 +71,7 @@ impl Unsettled {
             if entry.added_at > until {
                 return true;
             }
-            let lasts = (entry.outlook)();
+            let lasts = (entry.outlook)(&**entry.cleanup.keys());
             if lasts == Some(false) {
                 resend(entry.cleanup.clone());
             }

@@ -5,20 +5,17 @@ use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value};
 
-use super::command::{Command, Lane, Replication};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Identity, Mode, Owner};
-use super::reply::{AcquireReply, Busy, Sighting, Source};
-use super::script::Invocation;
+use super::reply::{AcquireReply, Busy, Sighting};
+use super::script::adding;
 use crate::error::Result;
+use crate::transport::{Command, Invocation, KeyGroup, Lane, Policy, Scope, Source};
 
 /// The key of `lib/quarantine.lua`. It is not a valid lock name.
 pub(super) const QUARANTINE_KEY: &str = "leasehold:lh:boot";
-
-/// Begins the names of the locks with which `doctor` tries out a server. They protect nothing.
-pub(crate) const PROBE_NAME: &str = "leasehold-doctor";
 
 /// The part of an acquire that depends on the kind of lock: its script and its own replies.
 pub(crate) trait AcquireSpec: Clone + Send + 'static {
@@ -129,32 +126,28 @@ impl<S> Acquire<S> {
 impl<S: AcquireSpec> Command for Acquire<S> {
     type Reply = AcquireReply<S::Reply>;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
         S::invocation(self)
     }
 
-    fn lane(&self) -> Lane {
-        if self.is_poll {
-            Lane::Polls
-        } else {
-            Lane::Main
+    fn policy(&self) -> Policy {
+        Policy {
+            lane: if self.is_poll {
+                Lane::Polls
+            } else {
+                Lane::Main
+            },
+            replicas: Scope::All,
+            ..adding(&self.keys, self.owner)
         }
     }
 
-    /// A resent copy could be granted first. If the original then arrived after the release, it
-    /// would take the lock again, for an owner that would never release it.
-    fn is_retry_safe(&self) -> bool {
-        false
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::Wait {
-            when: |reply| matches!(reply, AcquireReply::Granted(_)),
-        }
+    fn has_succeeded(&self, reply: &Self::Reply) -> bool {
+        matches!(reply, AcquireReply::Granted(_))
     }
 
     /// A primary that is being replaced grants locks that their callers never get. Its successor
@@ -171,10 +164,6 @@ impl<S: AcquireSpec> Command for Acquire<S> {
                 }
             }
         }
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        Some(self.owner)
     }
 }
 

@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::acquire::QUARANTINE_KEY;
-use super::command::{Command, Replication, by_kind};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
 use super::record::Owner;
 use super::reply::{Ownership, Snapshot};
-use super::script::Invocation;
+use super::script::by_kind;
 use crate::fencing::FencingToken;
+use crate::transport::{Command, Invocation, KeyGroup};
 
-/// Takes a snapshot of a lock, which is only as complete as the `question` needs.
+/// Takes a snapshot of a lock, which is only as complete as the `question` needs. It removes
+/// nothing but expired leases.
 #[derive(Clone, Debug)]
 pub(crate) struct Inspect {
     pub(crate) keys: Arc<Keys>,
@@ -49,8 +50,8 @@ impl Inspect {
 impl Command for Inspect {
     type Reply = Snapshot;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -66,18 +67,10 @@ impl Command for Inspect {
             Question::Page(position) => call.arg("page").optional_arg(position.as_ref()),
         }
     }
-
-    /// It removes nothing but expired leases.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
-    }
 }
 
 /// Revokes the leases that the caller has seen, so that a late copy cannot affect a later holder.
+/// If a failover undoes this, the old holder merely keeps its lease.
 #[derive(Clone, Debug)]
 pub(crate) struct ForceUnlock {
     pub(crate) keys: Arc<Keys>,
@@ -90,8 +83,8 @@ pub(crate) struct ForceUnlock {
 impl Command for ForceUnlock {
     type Reply = Ownership;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -103,15 +96,6 @@ impl Command for ForceUnlock {
         .with_keys(&self.keys.all())
         .arg(&self.values)
         .arg(self.fencing_token.get())
-    }
-
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    /// If a failover undoes this, the old holder merely keeps its lease.
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
     }
 
     fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
-use super::command::{Command, Replication};
 use super::keys::Keys;
 use super::lua;
-use super::script::Invocation;
+use crate::transport::{Command, Invocation, KeyGroup};
 
 /// The `expires` of a permanent completion. `lib/job/completion.lua` must agree.
 const NEVER: Duration = Duration::from_millis(253_402_300_800_000);
@@ -97,6 +96,7 @@ impl FromRedisValue for Portion {
     }
 }
 
+/// It may be resent: the items of a lost reply are found again, like those of a host that has died.
 #[derive(Clone, Debug)]
 pub(crate) struct Take {
     pub(crate) keys: Arc<CounterKeys>,
@@ -106,8 +106,8 @@ pub(crate) struct Take {
 impl Command for Take {
     type Reply = Portion;
 
-    fn keys(&self) -> &Keys {
-        &self.keys.first_job
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys.first_job
     }
 
     fn invocation(&self) -> Invocation {
@@ -131,15 +131,6 @@ impl Command for Take {
             call = call.arg(score).arg(index);
         }
         call
-    }
-
-    /// The items of a lost reply are found again, like those of a host that has died.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
     }
 }
 
@@ -178,21 +169,12 @@ pub(crate) struct GetCompletionTimes(pub(crate) Arc<Keys>);
 impl Command for GetCompletionTimes {
     type Reply = CompletionTimes;
 
-    fn keys(&self) -> &Keys {
-        &self.0
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.0
     }
 
     fn invocation(&self) -> Invocation {
         Invocation::plain("HMGET", self.0.completion()).arg(&["expires", "completed", "occurrence"])
-    }
-
-    /// It only reads.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
     }
 }
 
@@ -203,20 +185,11 @@ pub(crate) struct GetLockTtl(pub(crate) Arc<Keys>);
 impl Command for GetLockTtl {
     type Reply = i64;
 
-    fn keys(&self) -> &Keys {
-        &self.0
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.0
     }
 
     fn invocation(&self) -> Invocation {
         Invocation::plain("PTTL", &self.0.lock)
-    }
-
-    /// It only reads.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
     }
 }

@@ -10,16 +10,15 @@ use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
 use super::acquire::{Acquire, AcquireSpec};
 use super::cleanup::Occurrence;
-use super::command::{Command, Replication};
 use super::duration::millis;
 use super::entry::{Entry, printable};
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Mode, Owner};
 use super::reply::{Busy, split_status};
-use super::script::Invocation;
 use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::fencing::FencingToken;
+use crate::transport::{Command, Invocation, KeyGroup, Policy, Scope};
 
 /// The number of attempts that the history keeps.
 pub(crate) const MAX_HISTORY: u32 = 20;
@@ -363,22 +362,13 @@ pub(crate) struct GetHistory {
 impl Command for GetHistory {
     type Reply = StoredHistory;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
         let keys = &self.keys;
         lua::JOB_GET_HISTORY.with_keys(&[&keys.lock, keys.history(), keys.completion()])
-    }
-
-    /// It only reads.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
     }
 }
 
@@ -395,8 +385,8 @@ pub(crate) struct Discard {
 impl Command for Discard {
     type Reply = bool;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -406,18 +396,19 @@ impl Command for Discard {
             .arg(self.last_attempt.map_or(0, FencingToken::get))
     }
 
-    fn is_retry_safe(&self) -> bool {
-        true
+    fn policy(&self) -> Policy {
+        Policy {
+            replicas: Scope::All,
+            ..Policy::IDEMPOTENT
+        }
+    }
+
+    fn has_succeeded(&self, discarded: &bool) -> bool {
+        *discarded
     }
 
     fn is_ambiguous_after_retry(&self, discarded: &bool) -> bool {
         !discarded
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::Wait {
-            when: |discarded| *discarded,
-        }
     }
 }
 
@@ -435,7 +426,8 @@ mod tests {
         };
         for discarded in [false, true] {
             assert_eq!(discard.is_ambiguous_after_retry(&discarded), !discarded);
-            assert_eq!(discard.replication().is_needed_for(&discarded), discarded);
+            assert_eq!(discard.has_succeeded(&discarded), discarded);
         }
+        assert_eq!(discard.policy().replicas, Scope::All);
     }
 }

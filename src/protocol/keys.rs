@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use super::record::Owner;
 use crate::error::{Error, ErrorKind, Result, Subject};
+use crate::transport::KeyGroup;
+use crate::util::slot::hash_tag;
 
 /// Maximum length of a lock name, in bytes.
 const MAX_NAME_LEN: usize = 1024;
@@ -177,18 +179,6 @@ impl Keys {
         [&prefix(namespace), name].concat()
     }
 
-    /// Returns the namespace with its trailing colon, or an empty string.
-    pub(super) fn prefix(&self) -> &str {
-        let full = split_key(&self.record).map_or("", |(full, _)| full);
-        full.strip_suffix(&*self.name).unwrap_or_default()
-    }
-
-    /// Returns a key for writes that only test the server. It is derived from the lock's, so it is
-    /// on the same node, and an ACL that covers the lock covers it too.
-    pub(crate) fn probe(&self) -> String {
-        format!("{}:probe", self.record)
-    }
-
     /// Returns the keys in the order in which the scripts expect them.
     pub(crate) fn all(&self) -> Vec<&str> {
         let mut keys = vec![&*self.lock, &self.record, &self.waiters, &self.queue];
@@ -212,12 +202,6 @@ impl Keys {
 
     pub(super) fn history(&self) -> &str {
         &self.job.as_ref().expect("the lock is a job").history
-    }
-
-    /// Returns the Redis Cluster hash slot of `key`.
-    pub(crate) fn slot_of(key: &str) -> u16 {
-        let tag = hash_tag(key).unwrap_or(key);
-        crc16::State::<crc16::XMODEM>::calculate(tag.as_bytes()) % 16_384
     }
 
     /// Returns a `SCAN` pattern for the auxiliary keys of the locks that match `pattern`. The name
@@ -259,6 +243,25 @@ impl Keys {
             _ => LockKind::Mutex,
         };
         Some((name.to_owned(), kind))
+    }
+}
+
+impl KeyGroup for Keys {
+    fn routing_key(&self) -> &str {
+        &self.lock
+    }
+
+    fn probe(&self) -> String {
+        format!("{}:probe", self.record)
+    }
+
+    fn prefix(&self) -> &str {
+        let full = split_key(&self.record).map_or("", |(full, _)| full);
+        full.strip_suffix(&*self.name).unwrap_or_default()
+    }
+
+    fn describe(&self) -> String {
+        format!("key {:?} or {:?}", self.lock, self.record)
     }
 }
 
@@ -317,13 +320,6 @@ fn validate_name(name: &str, full: &str) -> Result<()> {
         return Ok(());
     };
     Err(Error::new(ErrorKind::InvalidName, problem))
-}
-
-/// Returns the cluster hash tag: the nonempty text between the first `{` and the next `}`.
-fn hash_tag(key: &str) -> Option<&str> {
-    let (_, rest) = key.split_once('{')?;
-    let (tag, _) = rest.split_once('}')?;
-    if tag.is_empty() { None } else { Some(tag) }
 }
 
 #[cfg(test)]
@@ -441,11 +437,5 @@ mod tests {
     #[test]
     fn name_length_limit_is_inclusive() {
         assert!(Keys::new("", "x".repeat(1024).into(), LockKind::Mutex).is_ok());
-    }
-
-    #[test]
-    fn slots_match_cluster_keyslot() {
-        assert_eq!(Keys::slot_of("somekey"), 11_058);
-        assert_eq!(Keys::slot_of("foo{hash_tag}"), 2515);
     }
 }

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use super::acquire::{Acquire, AcquireSpec, NoReply, WakeKey};
-use super::command::{Command, PrimaryCheck, Replication};
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Mode, Owner, Share};
 use super::reply::Ownership;
-use super::script::Invocation;
 use crate::error::{Error, Result};
+use crate::transport::{Command, Invocation, KeyGroup, Policy, PrimaryCheck, Scope};
 
 /// Asks for some of a counted lock's permits.
 #[derive(Clone, Copy, Debug)]
@@ -62,8 +61,8 @@ pub(crate) struct Downgrade {
 impl Command for Downgrade {
     type Reply = Ownership;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -74,24 +73,19 @@ impl Command for Downgrade {
             .arg(self.reader.encode())
     }
 
-    /// A late copy finds the writer gone, so it cannot add another reader.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    fn primary_check(&self) -> PrimaryCheck {
-        PrimaryCheck::Always
-    }
-
-    /// If a failover undid this, the reader would lose its lease, and the writer's would remain.
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::Wait {
-            when: |reply| *reply == Ownership::Held,
+    /// A late copy finds the writer gone, so it cannot add another reader. If a failover undid this,
+    /// the reader would lose its lease, and the writer's would remain.
+    fn policy(&self) -> Policy {
+        Policy {
+            primary_check: PrimaryCheck::Always,
+            replicas: Scope::All,
+            session: Some(self.reader.owner.id()),
+            ..Policy::IDEMPOTENT
         }
     }
 
-    fn owner(&self) -> Option<Owner> {
-        Some(self.reader.owner)
+    fn has_succeeded(&self, reply: &Ownership) -> bool {
+        *reply == Ownership::Held
     }
 }
 
@@ -107,7 +101,8 @@ mod tests {
             writer: Owner::generate(Mode::Write),
             reader: Holder::parse(""),
         };
-        assert!(downgrade.replication().is_needed_for(&Ownership::Held));
-        assert!(!downgrade.replication().is_needed_for(&Ownership::NotHeld));
+        assert_eq!(downgrade.policy().replicas, Scope::All);
+        assert!(downgrade.has_succeeded(&Ownership::Held));
+        assert!(!downgrade.has_succeeded(&Ownership::NotHeld));
     }
 }

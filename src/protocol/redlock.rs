@@ -6,14 +6,14 @@ use std::time::Duration;
 use super::acquire::{Acquire, AcquireSpec, NoReply, QUARANTINE_KEY, WakeKey};
 use super::admin::ForceUnlock;
 use super::cleanup::Cleanup;
-use super::command::{Command, Lane, Replication};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Holder, Owner};
 use super::reply::{AcquireReply, Ownership};
-use super::script::Invocation;
+use super::script::{adding, removing};
 use crate::fencing::FencingToken;
+use crate::transport::{Command, Invocation, KeyGroup, Policy};
 
 /// Asks for a node's vote, or joins its queue.
 #[derive(Clone, Debug)]
@@ -43,25 +43,20 @@ impl<S> RequestVote<S> {
 impl<S: AcquireSpec> Command for RequestVote<S> {
     type Reply = AcquireReply<NoReply>;
 
-    fn keys(&self) -> &Keys {
-        &self.acquire.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.acquire.keys
     }
 
     fn invocation(&self) -> Invocation {
         self.invoke(&lua::REDLOCK_ACQUIRE)
     }
 
-    /// A late copy would take the vote again after its release.
-    fn is_retry_safe(&self) -> bool {
-        false
+    fn policy(&self) -> Policy {
+        adding(&self.acquire.keys, self.acquire.owner)
     }
 
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        Some(self.acquire.owner)
+    fn has_succeeded(&self, reply: &Self::Reply) -> bool {
+        matches!(reply, AcquireReply::Granted(_))
     }
 }
 
@@ -72,7 +67,7 @@ pub(crate) struct YieldVote<S>(pub(crate) RequestVote<S>);
 impl<S: AcquireSpec> Command for YieldVote<S> {
     type Reply = ();
 
-    fn keys(&self) -> &Keys {
+    fn keys(&self) -> &dyn KeyGroup {
         self.0.keys()
     }
 
@@ -81,16 +76,8 @@ impl<S: AcquireSpec> Command for YieldVote<S> {
     }
 
     /// A late copy would join the queue again after the waiter has left.
-    fn is_retry_safe(&self) -> bool {
-        false
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        Some(self.0.acquire.owner)
+    fn policy(&self) -> Policy {
+        self.0.policy()
     }
 }
 
@@ -101,12 +88,12 @@ pub(crate) struct RemoveVote(pub(crate) Cleanup);
 impl Command for RemoveVote {
     type Reply = Ownership;
 
-    fn keys(&self) -> &Keys {
-        self.0.keys()
+    fn keys(&self) -> &dyn KeyGroup {
+        &**self.0.keys()
     }
 
     fn invocation(&self) -> Invocation {
-        let keys = self.keys().all();
+        let keys = self.0.keys().all();
         match &self.0 {
             Cleanup::Release(release) => release
                 .invoke(&lua::REDLOCK_RELEASE, &keys)
@@ -117,19 +104,10 @@ impl Command for RemoveVote {
         }
     }
 
-    /// An owner ID is not reused after its cleanup, so a late copy cannot affect another holder.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
-    }
-
-    fn is_blind(&self) -> bool {
+    fn policy(&self) -> Policy {
         match &self.0 {
-            Cleanup::Release(release) => release.is_blind(),
-            Cleanup::Rollback(rollback) => rollback.is_blind(),
+            Cleanup::Release(release) => removing(release.owner, release.is_deferred),
+            Cleanup::Rollback(rollback) => removing(rollback.owner, true),
         }
     }
 
@@ -142,14 +120,6 @@ impl Command for RemoveVote {
 
     fn on_key_conflict(&self) -> Option<Ownership> {
         Some(Ownership::NotHeld)
-    }
-
-    fn lane(&self) -> Lane {
-        Lane::Cleanups
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        Some(self.0.owner())
     }
 }
 
@@ -166,8 +136,8 @@ pub(crate) struct RestoreVote {
 impl Command for RestoreVote {
     type Reply = Ownership;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -184,28 +154,20 @@ impl Command for RestoreVote {
 
     /// A late copy could take the vote again after a rollback. Unlike a release, a rollback leaves
     /// no entry in the record that would make the node refuse.
-    fn is_retry_safe(&self) -> bool {
-        false
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        Some(self.holder.owner)
+    fn policy(&self) -> Policy {
+        adding(&self.keys, self.holder.owner)
     }
 }
 
-/// Revokes the vote that the caller has seen.
+/// Revokes the vote that the caller has seen, so that a late copy spares a later holder.
 #[derive(Clone, Debug)]
 pub(crate) struct RevokeVote(pub(crate) ForceUnlock);
 
 impl Command for RevokeVote {
     type Reply = Ownership;
 
-    fn keys(&self) -> &Keys {
-        &self.0.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.0.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -215,21 +177,12 @@ impl Command for RevokeVote {
             .arg(self.0.fencing_token.get())
     }
 
-    /// A late copy names the old vote, so it spares a later holder.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
-    }
-
     fn is_ambiguous_after_retry(&self, reply: &Ownership) -> bool {
         self.0.is_ambiguous_after_retry(reply)
     }
 }
 
-/// Raises a Redlock node's fencing token to the one that the quorum agreed on.
+/// Raises a Redlock node's fencing token to the one that the quorum agreed on. It never lowers one.
 #[derive(Clone, Debug)]
 pub(crate) struct RaiseToken {
     pub(crate) keys: Arc<Keys>,
@@ -240,8 +193,8 @@ pub(crate) struct RaiseToken {
 impl Command for RaiseToken {
     type Reply = Ownership;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -249,14 +202,5 @@ impl Command for RaiseToken {
             .with_keys(&[&self.keys.lock, &self.keys.record])
             .arg(self.owner)
             .arg(self.fencing_token.get())
-    }
-
-    /// It never lowers a token.
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
     }
 }

@@ -4,15 +4,15 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::cleanup::{Cleanup, Outcome, Part, Release, Rollback};
-use super::command::{Command, Lane, PrimaryCheck, Replication};
+use super::cleanup::{Outcome, Part, Release, Rollback};
 use super::duration::millis;
 use super::entry::escape;
 use super::keys::{Keys, LockKind};
 use super::lua::{self, Script};
-use super::record::{Crash, Holder, Owner};
+use super::record::{Crash, Holder};
 use super::reply::Ownership;
-use super::script::Invocation;
+use super::script::removing;
+use crate::transport::{Command, Invocation, KeyGroup, Policy, PrimaryCheck, Scope};
 
 impl Outcome {
     pub(crate) fn crash(&self) -> Option<&Crash> {
@@ -121,6 +121,15 @@ impl Release {
         steps
     }
 
+    /// Returns what to send if a failover undoes this release, or one of its steps.
+    pub(crate) fn repetition(&self) -> Self {
+        Self {
+            // If the new primary has this release after all, it has not forgotten the holder.
+            testimony: None,
+            ..self.clone()
+        }
+    }
+
     pub(crate) fn lock_key_only(&self) -> Self {
         self.only(Part::Lock)
     }
@@ -136,8 +145,8 @@ impl Release {
 impl Command for Release {
     type Reply = Ownership;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -159,17 +168,30 @@ impl Command for Release {
         }
     }
 
-    /// An owner ID is not reused after its cleanup, so a late copy cannot affect another holder.
-    fn is_retry_safe(&self) -> bool {
-        true
+    fn policy(&self) -> Policy {
+        let policy = removing(self.owner, self.is_deferred);
+        if self.is_completion() {
+            return Policy {
+                primary_check: PrimaryCheck::Always,
+                replicas: Scope::All,
+                is_durable: true,
+                ..policy
+            };
+        }
+        Policy {
+            replicas: if self.is_last {
+                Scope::Optional
+            } else {
+                Scope::None
+            },
+            // The worker repeats its own releases anyway.
+            is_tracked: !self.is_deferred,
+            ..policy
+        }
     }
 
-    fn lane(&self) -> Lane {
-        Lane::Cleanups
-    }
-
-    fn is_blind(&self) -> bool {
-        self.is_deferred
+    fn has_succeeded(&self, reply: &Ownership) -> bool {
+        *reply == Ownership::Held
     }
 
     /// If the first attempt freed the lock and its reply was lost, the retry gets `NotHeld`, as
@@ -181,54 +203,13 @@ impl Command for Release {
     fn on_key_conflict(&self) -> Option<Ownership> {
         Some(Ownership::NotHeld)
     }
-
-    fn is_durable(&self) -> bool {
-        self.is_completion()
-    }
-
-    fn primary_check(&self) -> PrimaryCheck {
-        if self.is_completion() {
-            PrimaryCheck::Always
-        } else {
-            PrimaryCheck::BestEffort
-        }
-    }
-
-    fn replication(&self) -> Replication<Self::Reply> {
-        if self.is_completion() {
-            Replication::Wait {
-                when: |reply| *reply == Ownership::Held,
-            }
-        } else if self.is_last {
-            Replication::Optional
-        } else {
-            Replication::None
-        }
-    }
-
-    /// A completion has waited for the replicas, and the worker repeats its own releases anyway.
-    fn repetition(&self, reply: &Ownership) -> Option<Cleanup> {
-        if *reply != Ownership::Held || self.is_completion() || self.is_deferred {
-            return None;
-        }
-        Some(Cleanup::Release(Self {
-            // If the new primary has this release after all, it has not forgotten the holder.
-            testimony: None,
-            part: Part::All,
-            ..self.clone()
-        }))
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        Some(self.owner)
-    }
 }
 
 impl Command for Rollback {
     type Reply = Ownership;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -240,37 +221,19 @@ impl Command for Rollback {
         script.with_keys(&self.keys.all()).arg(self.owner)
     }
 
-    /// An owner ID is not reused after its cleanup, so a late copy cannot affect another holder.
-    fn is_retry_safe(&self) -> bool {
-        true
+    fn policy(&self) -> Policy {
+        Policy {
+            is_tracked: true,
+            ..removing(self.owner, true)
+        }
     }
 
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
-    }
-
-    fn repetition(&self, reply: &Ownership) -> Option<Cleanup> {
-        (*reply == Ownership::Held).then(|| Cleanup::Rollback(self.clone()))
-    }
-
-    fn lane(&self) -> Lane {
-        Lane::Cleanups
-    }
-
-    fn is_blind(&self) -> bool {
-        true
+    fn has_succeeded(&self, reply: &Ownership) -> bool {
+        *reply == Ownership::Held
     }
 
     fn on_key_conflict(&self) -> Option<Ownership> {
         Some(Ownership::NotHeld)
-    }
-
-    fn primary_check(&self) -> PrimaryCheck {
-        PrimaryCheck::BestEffort
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        Some(self.owner)
     }
 }
 
@@ -289,7 +252,7 @@ mod tests {
         let holder = Holder::parse("");
         let outcome = Outcome::Crashed(Crash::Expired(holder.clone()));
         let mut release = Release::new(keys(), &holder, outcome, Duration::ZERO);
-        assert!(!release.replication().is_needed_for(&Held));
+        assert_eq!(release.policy().replicas, Scope::None);
         release.outcome = Outcome::Completed(Arc::new(NewCompletion {
             holder: Holder::parse(""),
             occurrence: None,
@@ -297,10 +260,8 @@ mod tests {
             retention: Duration::ZERO,
             is_permanent: false,
         }));
-        assert!(
-            release.replication().is_needed_for(&Held)
-                && !release.replication().is_needed_for(&NotHeld)
-        );
+        assert_eq!(release.policy().replicas, Scope::All);
+        assert!(release.has_succeeded(&Held) && !release.has_succeeded(&NotHeld));
     }
 
     #[test]
@@ -309,7 +270,7 @@ mod tests {
             keys: keys(),
             owner: Holder::parse("").owner,
         };
-        assert!(!rollback.replication().is_needed_for(&Held));
+        assert_eq!(rollback.policy().replicas, Scope::None);
         assert_eq!(rollback.on_key_conflict(), Some(NotHeld));
     }
 }

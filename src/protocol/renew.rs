@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{Command, Lane, PrimaryCheck, Replication, by_kind};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Owner};
 use super::reply::Ownership;
-use super::script::Invocation;
+use super::script::by_kind;
 use super::testimony::Testimony;
+use crate::transport::{Command, Invocation, KeyGroup, Lane, Policy, PrimaryCheck, Scope};
 use crate::util::signal::Signal;
 
 /// Makes a lease last at least `ttl` from the arrival of the command. It never shortens a lease,
@@ -51,8 +51,8 @@ impl Renew {
 impl Command for Renew {
     type Reply = Ownership;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -70,34 +70,30 @@ impl Command for Renew {
             .optional_arg(testimony)
     }
 
-    fn is_retry_safe(&self) -> bool {
-        true
+    /// If a failover undoes a watchdog's renewal, the lease still lasts until the next one.
+    fn policy(&self) -> Policy {
+        let replicas = match self.withdrawn {
+            Some(_) => Scope::Minimum,
+            None => Scope::All,
+        };
+        Policy {
+            lane: Lane::Renewals,
+            primary_check: PrimaryCheck::Always,
+            replicas,
+            ..Policy::IDEMPOTENT
+        }
     }
 
-    fn lane(&self) -> Lane {
-        Lane::Renewals
+    fn has_succeeded(&self, reply: &Ownership) -> bool {
+        *reply == Ownership::Held
     }
 
     fn on_key_conflict(&self) -> Option<Ownership> {
         Some(Ownership::NotHeld)
     }
 
-    fn primary_check(&self) -> PrimaryCheck {
-        PrimaryCheck::Always
-    }
-
     fn withdrawn(&self) -> Option<Arc<Signal>> {
         self.withdrawn.clone()
-    }
-
-    /// If a failover undoes a watchdog's renewal, the lease still lasts until the next one.
-    fn replication(&self) -> Replication<Self::Reply> {
-        let when = |reply: &Ownership| *reply == Ownership::Held;
-        if self.withdrawn.is_some() {
-            Replication::Minimum { when }
-        } else {
-            Replication::Wait { when }
-        }
     }
 }
 
@@ -115,10 +111,8 @@ mod tests {
             Owner::generate(Mode::Exclusive),
             Duration::from_secs(1),
         );
-        assert!(
-            renew.replication().is_needed_for(&Held)
-                && !renew.replication().is_needed_for(&NotHeld)
-        );
+        assert_eq!(renew.policy().replicas, Scope::All);
+        assert!(renew.has_succeeded(&Held) && !renew.has_succeeded(&NotHeld));
         assert_eq!(renew.on_key_conflict(), Some(NotHeld));
     }
 }

@@ -111,19 +111,8 @@ pub(crate) struct Sighting(Arc<Seen>);
 struct Seen {
     encoded: Vec<u8>,
     at: Instant,
-    /// The time from [`Source::TrustedUntil`].
+    /// The time from [`Source::TrustedUntil`](crate::transport::Source::TrustedUntil).
     replaced_at: OnceLock<Arc<OnceLock<Instant>>>,
-}
-
-/// How far the server that has refused a lock can be believed about its holder.
-pub(crate) enum Source {
-    /// A grant counts as soon as this server has made it.
-    Trusted,
-    /// A grant also needs the replicas, which the client knows of no reason to doubt. The time is set
-    /// once the server has been replaced.
-    TrustedUntil(Arc<OnceLock<Instant>>),
-    /// A replica may have been promoted.
-    Doubted,
 }
 
 impl Sighting {

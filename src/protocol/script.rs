@@ -1,123 +1,55 @@
-//! The encoding of a script call as an `EVAL` or `EVALSHA` request, or of a plain command.
-
-use std::ops::Range;
-
-use redis::ToRedisArgs;
+//! What the commands share: how they call their scripts, and how those are delivered.
 
 use super::keys::Keys;
 use super::lua::Script;
+use super::record::Owner;
+use crate::transport::{Invocation, Lane, Policy, PrimaryCheck};
+
+/// Begins the names of the locks with which `doctor` tries out a server. They protect nothing.
+pub(crate) const PROBE_NAME: &str = "leasehold-doctor";
 
 impl Script {
     pub(super) fn with_keys(&'static self, keys: &[&str]) -> Invocation {
-        let sha1 = self
-            .sha1
-            .get_or_init(|| redis::Script::new(self.source).get_hash().to_owned());
-        let mut evalsha = redis::Cmd::with_capacity(16, 512);
-        evalsha.arg("EVALSHA").arg(sha1).arg(keys.len()).arg(keys);
-        Invocation {
-            source: Some(self.source),
-            request: evalsha,
-            // The keys follow `EVALSHA`, the hash and their count.
-            keys: 3..3 + keys.len(),
-            omitted: 0,
-        }
+        let hash = || redis::Script::new(self.source).get_hash().to_owned();
+        Invocation::script(self.source, self.sha1.get_or_init(hash), keys)
     }
 }
 
-/// A script or a plain command, together with its keys and arguments.
-pub(crate) struct Invocation {
-    /// `None` for a plain command.
-    source: Option<&'static str>,
-    request: redis::Cmd,
-    /// The positions of the keys in `request`.
-    keys: Range<usize>,
-    /// The number of absent arguments since the last one that was present.
-    omitted: usize,
+pub(super) fn by_kind(
+    keys: &Keys,
+    exclusive: &'static Script,
+    counted: &'static Script,
+) -> &'static Script {
+    if keys.kind.is_exclusive() {
+        exclusive
+    } else {
+        counted
+    }
 }
 
-impl Invocation {
-    /// Begins a plain command that takes one key.
-    pub(super) fn plain(name: &str, key: &str) -> Self {
-        let mut request = redis::Cmd::with_capacity(8, 128);
-        request.arg(name).arg(key);
-        Self {
-            source: None,
-            request,
-            keys: 1..2,
-            omitted: 0,
-        }
+/// Returns the policy of a command that stores `owner` as a holder or a waiter of a lock.
+///
+/// It is never resent. The copy could be granted first. If the original then arrived after the
+/// release, it would take the lock again, for an owner that would never release it.
+pub(super) fn adding(keys: &Keys, owner: Owner) -> Policy {
+    Policy {
+        is_retry_safe: false,
+        needs_eviction_check: !keys.name.starts_with(PROBE_NAME),
+        session: Some(owner.id()),
+        ..Policy::IDEMPOTENT
     }
+}
 
-    pub(crate) fn has_script_of(&self, other: &Self) -> bool {
-        self.source.map(str::as_ptr) == other.source.map(str::as_ptr)
-    }
-
-    pub(super) fn arg(mut self, arg: impl ToRedisArgs) -> Self {
-        for _ in 0..self.omitted {
-            self.request.arg("none");
-        }
-        self.omitted = 0;
-        self.request.arg(arg);
-        self
-    }
-
-    /// Appends an argument that the script reads with `optional`. An absent one is sent as `none`
-    /// if later arguments need it to keep their positions, and is otherwise not sent at all.
-    pub(super) fn optional_arg(self, arg: Option<impl ToRedisArgs>) -> Self {
-        match arg {
-            Some(arg) => self.arg(arg),
-            None => self.omit(1),
-        }
-    }
-
-    /// Appends `count` optional arguments that are absent.
-    pub(super) fn omit(mut self, count: usize) -> Self {
-        self.omitted += count;
-        self
-    }
-
-    /// Appends an optional argument whose presence is all that the script checks.
-    pub(super) fn flag(self, is_set: bool) -> Self {
-        let arg = if is_set { Some(1) } else { None };
-        self.optional_arg(arg)
-    }
-
-    /// Returns the ACL patterns that allow the keys, such as `~app:*` and `~{app:*`.
-    pub(crate) fn key_patterns(&self, keys: &Keys) -> Vec<String> {
-        // A pattern that is shorter than the namespace would also allow its neighbors.
-        let segments = keys.prefix().matches(':').count().max(1);
-        let mut patterns = Vec::new();
-        let args = self.request.args_iter();
-        for arg in args.take(self.keys.end).skip(self.keys.start) {
-            if let redis::Arg::Simple(key) = arg {
-                let key = String::from_utf8_lossy(key);
-                let prefix: String = key.split_inclusive(':').take(segments).collect();
-                patterns.push(format!("~{}*", prefix.escape_debug()));
-            }
-        }
-        patterns.dedup();
-        patterns
-    }
-
-    /// Returns the request that names the script by its hash, which fails unless it is cached.
-    pub(crate) fn evalsha(&self) -> Vec<u8> {
-        self.request.get_packed_command()
-    }
-
-    /// Returns the request that includes the script's source.
-    pub(crate) fn eval(&self) -> Vec<u8> {
-        let Some(source) = self.source else {
-            return self.request.get_packed_command();
-        };
-        let mut eval = redis::cmd("EVAL");
-        eval.arg(source);
-        // Everything after `EVALSHA` and the hash is the same in both requests.
-        for arg in self.request.args_iter().skip(2) {
-            if let redis::Arg::Simple(bytes) = arg {
-                eval.arg(bytes);
-            }
-        }
-        eval.get_packed_command()
+/// Returns the policy of a command that ends what `owner` has stored.
+///
+/// An owner ID is not reused afterward, so a late copy cannot affect another holder.
+pub(super) fn removing(owner: Owner, is_blind: bool) -> Policy {
+    Policy {
+        lane: Lane::Cleanups,
+        primary_check: PrimaryCheck::BestEffort,
+        is_blind,
+        session: Some(owner.id()),
+        ..Policy::IDEMPOTENT
     }
 }
 

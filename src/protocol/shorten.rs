@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{Command, Lane, PrimaryCheck, Replication, by_kind};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
 use super::record::Owner;
 use super::reply::Ownership;
-use super::script::Invocation;
+use super::script::{by_kind, removing};
+use crate::transport::{Command, Invocation, KeyGroup, Policy};
 
 /// Makes a lease last at most `ttl` from the arrival of the command. A late or repeated copy is
 /// harmless: it never lengthens a lease, and it shortens it less than a prompt one would.
@@ -23,8 +23,8 @@ pub(crate) struct Shorten {
 impl Command for Shorten {
     type Reply = Ownership;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -35,29 +35,9 @@ impl Command for Shorten {
             .arg(millis(self.ttl))
     }
 
-    fn is_retry_safe(&self) -> bool {
-        true
-    }
-
-    /// If a failover undoes this, the lease merely lasts for its whole TTL.
-    fn replication(&self) -> Replication<Self::Reply> {
-        Replication::None
-    }
-
-    /// The acquire has opened a socket for this route, whereas renewals may not have one yet.
-    fn lane(&self) -> Lane {
-        Lane::Cleanups
-    }
-
-    fn is_blind(&self) -> bool {
-        true
-    }
-
-    fn primary_check(&self) -> PrimaryCheck {
-        PrimaryCheck::BestEffort
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        Some(self.owner)
+    /// The acquire has opened a socket for this lane, whereas renewals may not have one yet. If a
+    /// failover undoes this, the lease merely lasts for its whole TTL.
+    fn policy(&self) -> Policy {
+        removing(self.owner, true)
     }
 }

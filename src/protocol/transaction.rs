@@ -23,6 +23,7 @@ use super::command_keys::keys_of;
 use super::keys::Keys;
 use super::record::Owner;
 use crate::error::{Delivery, Error, ErrorKind, KeyProblem, Result};
+use crate::transport::{KeyGroup, Watched};
 
 /// Commands that would escape the transaction, change the state of a pooled connection, or delete
 /// the lock without naming it.
@@ -34,19 +35,6 @@ const FORBIDDEN: &str = "ASKING AUTH CLIENT DISCARD EXEC FLUSHALL FLUSHDB HELLO 
 const READS: &str = "EXISTS GET GETBIT GETRANGE HEXISTS HGET HGETALL HKEYS HLEN HMGET HVALS \
     LINDEX LLEN LRANGE MGET PTTL SCARD SISMEMBER SMEMBERS SMISMEMBER STRLEN TTL TYPE XLEN XRANGE \
     XREVRANGE ZCARD ZCOUNT ZMSCORE ZRANGE ZRANGEBYSCORE ZRANK ZREVRANGE ZREVRANK ZSCORE";
-
-/// Returns a transaction that changes a key that it watches, and so must abort.
-pub(crate) fn watch_probe(keys: &Keys) -> Pipeline {
-    let key = keys.probe();
-    let mut requests = redis::pipe();
-    requests.cmd("WATCH").arg(&key);
-    requests.cmd("SET").arg(&key).arg(1).arg("PX").arg(1);
-    requests.del(&key);
-    // A proxy may answer an empty transaction by itself, which would prove nothing. The command is
-    // `GET` because Envoy allows only some commands in a transaction, and `EXISTS` is not one.
-    requests.cmd("MULTI").get(&key).cmd("EXEC");
-    requests
-}
 
 /// A lock that must still be held when a transaction commits.
 pub(crate) struct Fence {
@@ -107,81 +95,6 @@ impl<'a> Transaction<'a> {
         Self { expected, ..self }
     }
 
-    /// Returns the keys of the first lock, which select the node.
-    pub(crate) fn keys(&self) -> &Keys {
-        &self.fences[0].keys
-    }
-
-    /// Whether the commands are known to change nothing.
-    pub(crate) fn is_read(&self) -> bool {
-        self.pipeline.cmd_iter().all(|command| {
-            let Some(Arg::Simple(name)) = command.args_iter().next() else {
-                return false;
-            };
-            READS
-                .split(' ')
-                .any(|read| name.eq_ignore_ascii_case(read.as_bytes()))
-        })
-    }
-
-    /// Appends the first round trip to `requests`.
-    pub(crate) fn prepare(&self, requests: &mut Pipeline) {
-        requests.cmd("WATCH").arg(self.lock_keys()).cmd("TIME");
-        for Fence { keys, owner } in &self.fences {
-            if keys.kind.is_exclusive() {
-                requests.cmd("GET").arg(&*keys.lock);
-            } else {
-                requests.cmd("ZSCORE").arg(&*keys.lock).arg(owner);
-            }
-        }
-        if let Some(Expected { key, .. }) = self.expected {
-            // A `WATCH` covers only what follows it, so the value has to be read again. A script
-            // could return a digest instead, but hashing a long value would stall the server.
-            requests.cmd("WATCH").arg(&**key).get(&**key);
-        }
-        requests.cmd("MULTI");
-    }
-
-    /// Whether the replies to [`prepare`](Self::prepare) show another value than the expected one.
-    pub(crate) fn has_value_changed(&self, replies: &[Value]) -> bool {
-        // Only the reply to `MULTI` follows the value.
-        let stored = &replies[replies.len() - 2];
-        self.expected
-            .is_some_and(|expected| !expected.is_met_by(stored))
-    }
-
-    /// Returns the index of a fence that the replies to [`prepare`](Self::prepare) do not confirm.
-    pub(crate) fn broken_fence(&self, replies: &[Value]) -> Option<usize> {
-        // The replies are those to `WATCH`, to `TIME`, and then one for each fence.
-        let now_ms = match from_redis_value_ref::<(f64, f64)>(&replies[1]) {
-            Ok((seconds, micros)) => seconds * 1e3 + micros / 1e3,
-            // Without the time, no expiry can be confirmed to lie in the future.
-            Err(_) => f64::INFINITY,
-        };
-        let is_held = |fence: &Fence, reply| {
-            if fence.keys.kind.is_exclusive() {
-                from_redis_value_ref::<String>(reply)
-                    .is_ok_and(|value| Owner::parse(&value) == Some(fence.owner))
-            } else {
-                // An expired writer stays in the sorted set until the next script removes it.
-                from_redis_value_ref::<f64>(reply).is_ok_and(|expiry_ms| expiry_ms > now_ms)
-            }
-        };
-        self.fences
-            .iter()
-            .zip(&replies[2..])
-            .position(|(fence, reply)| !is_held(fence, reply))
-    }
-
-    /// Appends the second round trip to `requests`.
-    pub(crate) fn commit(&self, requests: &mut Pipeline) {
-        for command in self.pipeline.cmd_iter() {
-            requests.add_command(Cmd::clone(command));
-        }
-        // Makes a cluster verify that the data and the locks are in one slot and on one node.
-        requests.cmd("EXISTS").arg(self.lock_keys()).cmd("EXEC");
-    }
-
     /// Converts the results of a successful `EXEC` as `Pipeline::query` would.
     pub(crate) fn decode<T: FromRedisValue>(&self, mut results: Vec<Value>) -> Result<T> {
         // Drop the result of the `EXISTS` that `commit` has appended.
@@ -226,6 +139,74 @@ impl<'a> Transaction<'a> {
 
     fn lock_keys(&self) -> Vec<&str> {
         self.fences.iter().map(|fence| &*fence.keys.lock).collect()
+    }
+}
+
+impl Watched for Transaction<'_> {
+    /// Returns the keys of the first lock, which select the node.
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.fences[0].keys
+    }
+
+    fn is_read(&self) -> bool {
+        self.pipeline.cmd_iter().all(|command| {
+            let Some(Arg::Simple(name)) = command.args_iter().next() else {
+                return false;
+            };
+            READS
+                .split(' ')
+                .any(|read| name.eq_ignore_ascii_case(read.as_bytes()))
+        })
+    }
+
+    fn prepare(&self, requests: &mut Pipeline) {
+        requests.cmd("WATCH").arg(self.lock_keys()).cmd("TIME");
+        for Fence { keys, owner } in &self.fences {
+            if keys.kind.is_exclusive() {
+                requests.cmd("GET").arg(&*keys.lock);
+            } else {
+                requests.cmd("ZSCORE").arg(&*keys.lock).arg(owner);
+            }
+        }
+        if let Some(Expected { key, .. }) = self.expected {
+            // A `WATCH` covers only what follows it, so the value has to be read again. A script
+            // could return a digest instead, but hashing a long value would stall the server.
+            requests.cmd("WATCH").arg(&**key).get(&**key);
+        }
+        requests.cmd("MULTI");
+    }
+
+    /// The conditions are the fences, and then the shared value.
+    fn unmet_condition(&self, replies: &[Value]) -> Option<usize> {
+        // The replies are those to `WATCH`, to `TIME`, and then one for each fence.
+        let now_ms = match from_redis_value_ref::<(f64, f64)>(&replies[1]) {
+            Ok((seconds, micros)) => seconds * 1e3 + micros / 1e3,
+            // Without the time, no expiry can be confirmed to lie in the future.
+            Err(_) => f64::INFINITY,
+        };
+        let is_held = |fence: &Fence, reply| {
+            if fence.keys.kind.is_exclusive() {
+                from_redis_value_ref::<String>(reply)
+                    .is_ok_and(|value| Owner::parse(&value) == Some(fence.owner))
+            } else {
+                // An expired writer stays in the sorted set until the next script removes it.
+                from_redis_value_ref::<f64>(reply).is_ok_and(|expiry_ms| expiry_ms > now_ms)
+            }
+        };
+        let mut fences = self.fences.iter().zip(&replies[2..]);
+        let broken_fence = fences.position(|(fence, reply)| !is_held(fence, reply));
+        // Only the reply to `MULTI` follows the value.
+        let stored = &replies[replies.len() - 2];
+        let has_changed = self.expected.is_some_and(|it| !it.is_met_by(stored));
+        broken_fence.or(has_changed.then_some(self.fences.len()))
+    }
+
+    fn commit(&self, requests: &mut Pipeline) {
+        for command in self.pipeline.cmd_iter() {
+            requests.add_command(Cmd::clone(command));
+        }
+        // Makes a cluster verify that the data and the locks are in one slot and on one node.
+        requests.cmd("EXISTS").arg(self.lock_keys()).cmd("EXEC");
     }
 }
 
@@ -365,7 +346,7 @@ mod tests {
         for (expiry, expected) in [(7250, Some(0)), (7251, None)] {
             let time = Value::Array(vec![Value::Int(7), Value::Int(250_000)]);
             let replies = [Value::Okay, time, Value::Int(expiry)];
-            assert_eq!(transaction.broken_fence(&replies), expected);
+            assert_eq!(transaction.unmet_condition(&replies), expected);
         }
     }
 

@@ -9,15 +9,14 @@ use std::time::Duration;
 use redis::{FromRedisValue, ParsingError, Pipeline, Value};
 
 use super::acquire::{Acquire, AcquireSpec, NoReply, WakeKey};
-use super::command::{Command, Replication};
 use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
 use super::record::{Mode, Owner};
 use super::reply::{is_mutex_value, split_status, word};
-use super::script::Invocation;
 use super::transaction::Expected;
 use crate::error::{Error, ErrorKind, Result};
+use crate::transport::{Command, Invocation, KeyGroup, Policy, Scope};
 
 /// The longest value that passes through a script. `value/store.lua` must agree.
 pub(crate) const MAX_INLINE_LEN: usize = 16 << 10;
@@ -145,12 +144,6 @@ pub(crate) enum StoreReply {
     NotHeld,
 }
 
-impl StoreReply {
-    fn is_stored(&self) -> bool {
-        matches!(self, Self::Stored { .. })
-    }
-}
-
 impl FromRedisValue for StoreReply {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
         if let Some((b"stored", [Value::Int(existed), Value::Int(released)])) = split_status(&value)
@@ -172,8 +165,8 @@ impl FromRedisValue for StoreReply {
 impl Command for Store {
     type Reply = StoreReply;
 
-    fn keys(&self) -> &Keys {
-        &self.keys
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
     }
 
     fn invocation(&self) -> Invocation {
@@ -199,27 +192,23 @@ impl Command for Store {
 
     /// It writes only while its owner holds the lock, and no other change has that owner ID. But
     /// without a receipt, a second deletion would report that there was no value.
-    fn is_retry_safe(&self) -> bool {
-        !self.keeps_lock
+    fn policy(&self) -> Policy {
+        Policy {
+            replicas: Scope::All,
+            is_retry_safe: !self.keeps_lock,
+            is_all_or_nothing: true,
+            is_durable: true,
+            ..Policy::IDEMPOTENT
+        }
     }
 
-    fn is_all_or_nothing(&self) -> bool {
-        true
+    fn has_succeeded(&self, reply: &StoreReply) -> bool {
+        matches!(reply, StoreReply::Stored { .. })
     }
 
     /// The first attempt may still arrive, or other clients may have pushed its receipt out.
     fn is_ambiguous_after_retry(&self, reply: &StoreReply) -> bool {
-        !reply.is_stored()
-    }
-
-    fn replication(&self) -> Replication<StoreReply> {
-        Replication::Wait {
-            when: StoreReply::is_stored,
-        }
-    }
-
-    fn is_durable(&self) -> bool {
-        true
+        !self.has_succeeded(reply)
     }
 }
 

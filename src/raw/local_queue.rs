@@ -44,10 +44,10 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 
 use super::request::Acquisition;
-use crate::backend::Failure;
 use crate::options::LeaseOptions;
 use crate::protocol::{Busy, Identity, Sighting};
 use crate::timing::POLL_INTERVAL;
+use crate::transport::Failure;
 
 /// The queues of one client, by lock key. A queue exists while it has a head.
 #[derive(Default)]

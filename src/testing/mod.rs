@@ -81,7 +81,7 @@ pub fn queued(client: &Client) -> usize {
 #[doc(hidden)]
 pub fn age_connections(client: &Client, duration: Duration) {
     for node in client.inner.backend.nodes().unwrap_or_default() {
-        node.endpoint.clock.advance(duration);
+        node.age(duration);
     }
 }
 

@@ -6,10 +6,10 @@ use redis::InfoDict;
 
 use super::finding::Severity;
 use super::node::NodeChecks;
-use super::online::online_replicas;
-use crate::backend::ReplicaTiming;
 use crate::error::Result;
 use crate::protocol::Keys;
+use crate::transport::ReplicaTiming;
+use crate::util::info::online_replicas;
 
 /// A replica in the same data center answers sooner.
 const MAX_REPLICA_DELAY: Duration = Duration::from_millis(10);

@@ -23,9 +23,10 @@ use self::redundancy::check_majority;
 use self::replicas::{check_replicas, replication_id};
 use self::sentinel::check_sentinels;
 use super::is_cluster;
-use crate::backend::{TopologyKind, ignored_watch};
+use crate::backend::TopologyKind;
 use crate::error::{Error, Remedy, Result};
 use crate::raw::ClientHandle;
+use crate::transport::Primaries;
 
 pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
     client.check_not_forked()?;
@@ -47,7 +48,7 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
             match honors_watch(client, node) {
                 Ok(true) => {}
                 Ok(false) => {
-                    let error = ignored_watch(&node.address());
+                    let error = Error::ignored_watch(&node.address());
                     findings.push(Finding::from_error(
                         Severity::Unsafe,
                         "unsupported proxy",
@@ -78,12 +79,17 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         }
         findings.append(&mut checks.findings);
     }
-    if let Some(sentinel) = backend.sentinel() {
-        findings.extend(check_sentinels(client, sentinel, &census));
-    } else if let Some(cluster) = backend.cluster() {
-        let replicas = cluster_replicas(cluster, &census.cluster_nodes);
-        findings.extend(check_replicas(client, replicas, &census));
-        findings.extend(check_ghosts(&census.cluster_nodes));
+    match backend.primaries() {
+        Ok(primaries @ Primaries::Sentinel(_)) => {
+            findings.extend(check_sentinels(client, primaries, &nodes[0], &census));
+        }
+        Ok(primaries @ Primaries::Cluster(_)) => {
+            let announced = primaries.cluster_replicas(&backend.config);
+            let replicas = cluster_replicas(announced, &census.cluster_nodes);
+            findings.extend(check_replicas(client, replicas, &census));
+            findings.extend(check_ghosts(&census.cluster_nodes));
+        }
+        _ => {}
     }
     findings.extend(check_majority(backend, nodes.len()));
     if let Err(finding) = probe(client) {

@@ -7,9 +7,10 @@ use redis::{FromRedisValue, InfoDict};
 
 use super::finding::{Finding, Severity};
 use crate::admin::query;
-use crate::backend::{Backend, Node};
+use crate::backend::Backend;
 use crate::error::{ErrorKind, Remedy, Result};
 use crate::raw::ClientHandle;
+use crate::transport::Node;
 use crate::util::text::escape;
 
 pub(super) struct NodeChecks<'a> {

@@ -2,43 +2,13 @@
 
 use redis::InfoDict;
 
-use crate::backend::lists_replicas;
+use crate::util::info::online_replicas;
 
 /// A replica acknowledges every second, but stays listed for a minute after its host has died. This
 /// is the default of `min-replicas-max-lag`.
 const MAX_WORKING_LAG_SECS: u64 = 10;
 
 /// A replica that has finished its initial sync.
-pub(super) struct OnlineReplica {
-    /// The `host:port` at which the primary sees it.
-    pub(super) address: String,
-    /// The time since its last acknowledgment.
-    pub(super) lag_secs: u64,
-}
-
-pub(super) fn online_replicas(info: &InfoDict) -> impl Iterator<Item = OnlineReplica> {
-    let parse_if_online = |replica: String| {
-        let field = |name| {
-            replica
-                .split(',')
-                .find_map(|field| field.strip_prefix(name))
-        };
-        if field("state=")? != "online" {
-            return None;
-        }
-        Some(OnlineReplica {
-            address: format!("{}:{}", field("ip=")?, field("port=")?),
-            lag_secs: field("lag=").and_then(|lag| lag.parse().ok()).unwrap_or(0),
-        })
-    };
-    let is_real = lists_replicas(info);
-    let replicas = (0..).map_while(|index: u32| info.get::<String>(&format!("slave{index}")));
-    replicas
-        .take_while(move |_| is_real)
-        .filter_map(parse_if_online)
-}
-
-/// Returns the address of each online replica that `min-replicas-to-write` counts.
 pub(super) fn working_replicas(info: &InfoDict) -> Vec<String> {
     online_replicas(info)
         .filter(|replica| replica.lag_secs <= MAX_WORKING_LAG_SECS)

@@ -5,6 +5,7 @@ use redis::InfoDict;
 use super::finding::Severity;
 use super::node::NodeChecks;
 use crate::admin::{is_cluster, query};
+use crate::backend::TopologyKind;
 use crate::error::Remedy;
 
 /// A server that starts with `appendonly yes` ignores its snapshot, so the running server must
@@ -15,10 +16,10 @@ const APPEND_ONLY_REMEDY: &str = "run CONFIG SET appendonly yes, and run doctor 
 
 impl NodeChecks<'_> {
     pub(super) fn check_persistence(&mut self, info: &InfoDict) {
-        if info.get("aof_enabled") == Some(0) && self.backend.config.quarantine().is_none() {
+        if info.get("aof_enabled") == Some(0) && self.backend.quarantine().is_none() {
             let problem = "has no append-only file, so a restart loses all locks";
             // Cluster has no quarantine. With Sentinel, it would stop acquires after each failover.
-            if is_cluster(info) || self.backend.sentinel().is_some() {
+            if is_cluster(info) || self.backend.store.kind() == TopologyKind::Sentinel {
                 self.report(Severity::Unsafe, problem, APPEND_ONLY_REMEDY);
             } else {
                 let remedy = format!(

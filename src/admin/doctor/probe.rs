@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::finding::{Finding, Severity};
-use crate::backend::Node;
 use crate::error::{Error, Result};
 use crate::protocol::{Keys, LockKind, MutexSpec, PROBE_NAME};
 use crate::raw::{ClientHandle, Queueing, RawLock};
+use crate::transport::Node;
 use crate::util::random;
 use crate::wait::Wait;
 
@@ -16,7 +16,7 @@ const MAX_PROBE_NAMES: u32 = 1_000_000;
 /// Makes the check that precedes a client's first fenced write to `node`.
 pub(super) fn honors_watch(client: &ClientHandle, node: &Arc<Node>) -> Result<bool> {
     let keys = keys_on(client, node)?;
-    Ok(node.honors_watch(&keys, client.backend.budget())?)
+    Ok(node.honors_watch(&*keys, client.backend.budget())?)
 }
 
 /// Returns the keys of a lock that `node` serves. A cluster node accepts only those of its own slots.

@@ -9,9 +9,10 @@ use super::node::NodeChecks;
 use super::online::working_replicas;
 use super::server::version;
 use crate::admin::query;
-use crate::backend::{Backend, TopologyKind, lists_replicas};
+use crate::backend::{Backend, TopologyKind};
 use crate::error::{Remedy, Result};
 use crate::timing::MAX_REPLICA_LAG;
+use crate::util::info::lists_replicas;
 
 /// The time from the agreement that a primary has failed until a lease is renewed on its successor.
 const ELECTION_AND_RENEWAL: Duration = Duration::from_secs(3);

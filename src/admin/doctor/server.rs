@@ -8,9 +8,9 @@ use redis::InfoDict;
 use super::finding::Severity;
 use super::node::NodeChecks;
 use crate::admin::query;
-use crate::backend::Cause;
 use crate::error::{EVICTION_HINT, Remedy, Result};
 use crate::protocol;
+use crate::transport::Cause;
 
 const MAX_MEDIAN_LATENCY: Duration = Duration::from_millis(10);
 const MAX_CLOCK_SKEW_SECS: f64 = 1.0;
@@ -55,7 +55,7 @@ impl NodeChecks<'_> {
     /// The probe needs only a quorum, so it does not notice a Redlock node that cannot vote.
     pub(super) fn check_vote(&mut self) {
         let backend = self.backend;
-        let Some(quarantine) = backend.config.quarantine().filter(|_| backend.is_redlock()) else {
+        let Some(quarantine) = backend.quarantine().filter(|_| backend.is_redlock()) else {
             return;
         };
         let request = protocol::check_quarantine(quarantine).eval();
@@ -71,7 +71,7 @@ impl NodeChecks<'_> {
 
     /// Since Redis 7, a new user has no channels, even with `~* +@all`.
     pub(super) fn check_channels(&mut self) {
-        let Err(failure) = self.node.probe_channel(&self.backend.subscription) else {
+        let Err(failure) = self.node.probe_channel(&*self.backend.subscription) else {
             return;
         };
         // Any other failure may come from a proxy without pub/sub, where no permission would help.

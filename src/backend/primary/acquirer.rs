@@ -1,24 +1,19 @@
 //! The attempts of one call to acquire a lock from its primary.
 
 use std::mem;
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::Primaries;
-use super::delivery::Progress;
-use crate::backend::budget::Budget;
-use crate::backend::node::{BlockingConnection, Hold, Node};
-use crate::backend::pipeline::Pipeline;
 use crate::backend::store::{Acquirer, Attempt, AttemptResult};
 use crate::error::Delivery;
 use crate::protocol::{AcquireReply, AcquireSpec, Keys};
+use crate::transport::{BlockingConnection, Budget, Hold, Pipeline, Primaries, Progress};
 
 pub(crate) struct PrimaryAcquirer<'a, S: AcquireSpec> {
     primaries: &'a Primaries,
     /// How far a pipeline has taken the next attempt.
     progress: Progress<'a, AcquireReply<S::Reply>>,
     /// Set if the next attempt is a blocked claim.
-    blocking: Option<Box<(Arc<Node>, BlockingConnection)>>,
+    blocking: Option<Box<BlockingConnection>>,
 }
 
 impl<'a, S: AcquireSpec> PrimaryAcquirer<'a, S> {
@@ -51,13 +46,12 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
         let Attempt {
             acquire, budget, ..
         } = *attempt;
-        if let Some(blocking) = self.blocking.take() {
-            let (node, connection) = *blocking;
-            match connection.claim(acquire, &acquire.wake_key(), || true, budget) {
-                // The ordinary path deals with a missing script or a redirect.
-                Err(failure) if failure.delivery == Delivery::NotApplied => {}
-                result => return result?.confirm(acquire, &node.replicas, hold),
-            }
+        // The ordinary path deals with a missing script or a redirect.
+        if let Some(connection) = self.blocking.take()
+            && let Some(result) =
+                connection.claim(acquire, &acquire.wake_key(), || true, budget, hold)
+        {
+            return result;
         }
         self.primaries
             .send(acquire, Delivery::NotApplied, budget, hold)
@@ -65,10 +59,8 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
 
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool {
         let node = self.primaries.recent_primary(keys, budget);
-        self.blocking = node.and_then(|node| {
-            let connection = node.blocking.try_get(budget)?.open(budget)?;
-            Some(Box::new((node, connection)))
-        });
+        let connection = node.and_then(|node| node.blocking_connection(budget)?.open(budget));
+        self.blocking = connection.map(Box::new);
         self.blocking.is_some()
     }
 

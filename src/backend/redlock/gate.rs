@@ -4,9 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::decider::MAX_OPTIONAL_WAIT;
 use super::{REPORT_GRACE, Redlock, Votes};
-use crate::backend::budget::Budget;
-use crate::backend::failure::Failure;
 use crate::protocol::{GateState, Snapshot};
+use crate::transport::{Budget, Failure};
 use crate::util::worker::recv_parked;
 
 impl Redlock {
@@ -55,7 +54,7 @@ impl Redlock {
             .voters
             .iter()
             .filter(|voter| voter.latency().is_some_and(|latency| !latency.is_zero()))
-            .map(|voter| voter.node.endpoint.health.last_round_trip())
+            .map(|voter| voter.node.last_round_trip())
             .collect();
         self.lowest_of_quorum(times).unwrap_or(Duration::MAX)
     }
@@ -83,6 +82,7 @@ mod tests {
     use crate::backend::redlock::tests::three_nodes;
     use crate::error::Result;
     use crate::protocol::GateState::{Idle, Moving, Stuck};
+    use crate::transport::Timeouts;
 
     #[test]
     fn gate_has_the_best_state_that_a_quorum_has_seen() -> Result<()> {
@@ -118,7 +118,12 @@ mod tests {
             };
             sender.send(Ok(snapshot)).unwrap();
         }
-        let budget = redlock.voters[0].node.timeouts().budget();
+        let timeout = Duration::from_secs(2);
+        let budget = Timeouts {
+            connect: timeout,
+            io: timeout,
+        }
+        .budget();
         let state = redlock.collect_gate_state(votes, Instant::now(), budget)?;
         assert_eq!(state, Idle);
         Ok(())

@@ -2,9 +2,8 @@
 
 use super::collector::reconcile;
 use super::{REPORT_GRACE, Redlock, Votes};
-use crate::backend::budget::Budget;
-use crate::backend::failure::Failure;
 use crate::protocol::Snapshot;
+use crate::transport::{Budget, Failure};
 use crate::util::worker::recv_parked;
 
 impl Redlock {

@@ -1,10 +1,9 @@
 //! Counts what the nodes say about a lock that has been granted, and combines their failures.
 
 use super::{REPORT_GRACE, Redlock, Votes};
-use crate::backend::budget::Budget;
-use crate::backend::failure::{Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::protocol::Ownership;
+use crate::transport::{Budget, Cause, Failure};
 use crate::util::worker::recv_parked;
 
 /// A count in which the nodes that failed would have decided whether the lock is held.

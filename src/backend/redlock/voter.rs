@@ -29,18 +29,16 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::backend::background::{BackgroundWorker, CleanupTarget};
-use crate::backend::budget::{Budget, Timeouts};
-use crate::backend::config::NodeConfig;
-use crate::backend::failure::{Cause, Failure};
 use crate::backend::follow_up::{FollowUp, Hazard, Origin, follow_up};
-use crate::backend::node::{BLOCKING_POOL_SIZE, BlockingConnection, Node, Reply};
-use crate::backend::pipeline::{PendingReply, Pipeline};
 use crate::error::Delivery;
 use crate::protocol::{
-    Acquire, AcquireReply, AcquireSpec, Cleanup, Command, Keys, NoReply, Owner, Ownership,
-    RaiseToken, RemoveVote, Renew, RequestVote, RestoreVote, Rollback, YieldVote,
+    Acquire, AcquireReply, AcquireSpec, Cleanup, Keys, NoReply, Owner, Ownership, RaiseToken,
+    RemoveVote, Renew, RequestVote, RestoreVote, Rollback, YieldVote,
 };
 use crate::timing::RECOVERY_DELAY;
+use crate::transport::{
+    BlockingConnection, Budget, Cause, Command, Failure, Node, PendingReply, Pipeline, Timeouts,
+};
 use crate::util::counter::{Counted, Counter};
 use crate::util::worker::Worker;
 
@@ -227,12 +225,12 @@ pub(super) struct Voter {
 }
 
 impl Voter {
-    pub(super) fn new(node: Node, config: &NodeConfig) -> Self {
+    pub(super) fn new(node: Node, timeouts: Timeouts, max_ttl: Option<Duration>) -> Self {
         let node = Arc::new(node);
         Self {
-            timeouts: config.timeouts,
-            blockers: Worker::new("leasehold-block").with_threads(BLOCKING_POOL_SIZE),
-            background: BackgroundWorker::new(node.clone(), config),
+            timeouts,
+            blockers: Worker::new("leasehold-block").with_threads(BlockingConnection::MAX),
+            background: BackgroundWorker::new(node.clone(), Arc::default(), timeouts, max_ttl),
             owners: Mutex::default(),
             failure: Mutex::default(),
             unfinished: Counter::default(),
@@ -253,7 +251,7 @@ impl Voter {
         if self.failure.lock().is_some() {
             return None;
         }
-        Some(self.node.endpoint.health.latency())
+        Some(self.node.latency())
     }
 
     /// Fails if the node has a full backlog, or if it has just turned a connection away and would do so
@@ -262,8 +260,8 @@ impl Voter {
     /// Locks still succeed on the other nodes, so no caller backs off. Without this check, the
     /// backlog would keep growing, or the node would be dialed for every request.
     fn check_ready(&self) -> Result<(), Failure> {
-        if self.node.requests.outstanding() >= MAX_BACKLOG {
-            return Err(self.node.endpoint.timed_out(Delivery::NotApplied));
+        if self.node.backlog() >= MAX_BACKLOG {
+            return Err(self.node.timed_out(Delivery::NotApplied));
         }
         if let Some((failed_at, failure)) = &*self.failure.lock()
             && (failure.is_turned_away || !failure.is_transient())
@@ -297,7 +295,7 @@ impl Voter {
     ) {
         let voter = self.clone();
         let unfinished = self.unfinished.add();
-        self.node.requests.submit(command, budget, move |result| {
+        self.node.submit(command, budget, move |result| {
             voter.record_result(&result);
             on_vote(result);
             drop(unfinished);
@@ -399,7 +397,7 @@ impl Voter {
     ) {
         let voter = self.clone();
         let owner = renew.owner;
-        self.node.renewals.submit(renew, budget, move |result| {
+        self.node.submit(renew, budget, move |result| {
             if let Ok(ownership) = &result
                 && let Some(state) = voter.owners.lock().get_mut(&owner.without_attempt())
             {
@@ -445,7 +443,7 @@ impl Voter {
         if started.is_err() {
             return None;
         }
-        self.node.blocking.try_get(budget)
+        self.node.blocking_connection(budget)
     }
 
     /// Sends a blocked claim, and waits for the reply. If blocking does not work, it sends the same
@@ -465,17 +463,13 @@ impl Voter {
         // 2. The release takes it out of this node's wait queue, so nobody will wake it.
         // 3. The `BLPOP` times out, and the claim finds the lock free.
         let is_queued = || self.owners.lock().contains_key(&request.acquire.owner);
-        if let Some(connection) = connection.open(budget) {
-            match connection.claim(&request, &request.wake_key(), is_queued, budget) {
-                Err(failure) if failure.delivery == Delivery::NotApplied => {}
-                result => {
-                    let confirm =
-                        |reply: Reply<_>| reply.confirm(&request, &self.node.replicas, &budget);
-                    return on_vote(result.and_then(confirm));
-                }
-            }
+        let claim = |connection: BlockingConnection| {
+            connection.claim(&request, &request.wake_key(), is_queued, budget, &budget)
+        };
+        match connection.open(budget).and_then(claim) {
+            Some(result) => on_vote(result),
+            None => self.submit(request, budget, on_vote),
         }
-        self.submit(request, budget, on_vote);
     }
 
     /// Counts a request of `owner` as pending. Call this before sending the request, because a
@@ -515,8 +509,7 @@ impl Voter {
         let state = self.owners.lock().get(&owner).copied().unwrap_or_default();
         // A pending request may be a vote that is only slightly late. If the node is still busy
         // with the requests of others too, it has fallen behind the quorum.
-        let is_expected =
-            state.pending > 0 && self.node.requests.outstanding() <= state.pending as usize;
+        let is_expected = state.pending > 0 && self.node.backlog() <= state.pending as usize;
         self.latency().is_some() && (state.trace == Trace::Stored || is_expected)
     }
 
@@ -591,7 +584,7 @@ impl Voter {
             // If too many nodes time out, further releases go straight to the background. Without
             // this record, a program that drops many guards would wait out a timeout for each.
             if matches!(&result, Err(failure) if failure.cause == Cause::TimedOut) {
-                voter.node.endpoint.health.record_timeout();
+                voter.node.record_timeout();
             }
             voter.defer_if_needed(cleanup, trace.max(state.trace), &result);
             on_vote(result);
@@ -634,14 +627,7 @@ impl CleanupTarget for Node {
         budget: Budget,
         pipeline: &mut Pipeline,
     ) -> PendingReply<'_, Ownership> {
-        let command = RemoveVote(cleanup.clone());
-        let in_flight = self
-            .requests
-            .begin(command.clone(), budget, &mut pipeline.outbox);
-        Box::new(move |budget| {
-            let reply = in_flight.wait(&self.endpoint, budget)?;
-            reply.confirm(&command, &self.replicas, &budget)
-        })
+        self.begin(RemoveVote(cleanup.clone()), budget, pipeline)
     }
 
     /// Even if a cleanup has removed a vote, another attempt may still be on its way, as described

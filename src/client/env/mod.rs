@@ -15,9 +15,9 @@ use std::path::PathBuf;
 
 pub use self::duration::parse_duration;
 use self::files::Input;
-use crate::backend::Credentials;
 use crate::client::builder::ClientBuilder;
 use crate::error::{Error, Remedy, Result};
+use crate::transport::Credentials;
 use crate::util::text::trim_variable;
 
 /// Mutually exclusive variables that select the topology.

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::admin::PIPELINE_DEPTH;
-use crate::backend::pipeline::{PendingReply, Pipeline};
-use crate::backend::{Budget, Primaries};
 use crate::error::Result;
 use crate::job::Job;
 use crate::protocol::{
-    AttemptOutcome, Command, CompletionTimes, CounterKeys, Demand, GetCompletionTimes, GetHistory,
+    AttemptOutcome, CompletionTimes, CounterKeys, Demand, GetCompletionTimes, GetHistory,
     GetLockTtl, Keys, LastFailure, MAX_SKEW, Portion, StoredHistory, Take,
 };
+use crate::transport::{Budget, Command, PendingReply, Pipeline, Primaries};
 use crate::wait::{CancellationToken, Wait};
 
 /// How many items a host reads at once. Colliding on so few costs less than sharing them.
@@ -199,7 +198,7 @@ impl<'a> Reader<'a> {
         let mut clock_items = Vec::new();
         let mut node_of_item = Vec::with_capacity(indexes.len());
         for &index in indexes {
-            let node = self.primaries.cached_primary(&self.keys[index]);
+            let node = self.primaries.cached_primary(&*self.keys[index]);
             let node = node.as_ref().map(Arc::as_ptr);
             let position = nodes.iter().position(|known| *known == node);
             node_of_item.push(position.unwrap_or(nodes.len()));

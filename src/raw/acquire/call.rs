@@ -15,7 +15,6 @@ use crossbeam_channel::{Receiver, Select, never};
 use super::deadline::Deadline;
 use super::last_seen::{LastSeen, MissingTtls, Obstacle, Sightings};
 use super::wait_state::{Action, Setback, WaitState};
-use crate::backend::{Budget, Cause, Failure};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::{Keys, Mode};
@@ -25,6 +24,7 @@ use crate::raw::exit_state::Unfinished;
 use crate::raw::request::AcquireRequest;
 use crate::telemetry::{Event, EventKind};
 use crate::timing::{LONG_WAIT, earliest};
+use crate::transport::{Budget, Cause, Failure};
 use crate::util::signal::Signal;
 use crate::wait::{Outages, Until, Wait};
 

@@ -25,10 +25,9 @@ use super::call::Call;
 use super::deadline::{before_rollbacks, hurried};
 use super::last_seen::Obstacle;
 use super::waiter::{Leftover, Rollbacks, Waiter};
-use crate::backend::pipeline::{Pipeline, begin_all};
-use crate::backend::{Failure, Hazard};
+use crate::backend::{Hazard, TopologyKind};
 use crate::error::{Error, ErrorKind, LossReason, Result};
-use crate::protocol::{Inspect, Keys, MutexSpec, Question};
+use crate::protocol::{Inspect, MutexSpec, Question};
 use crate::raw::client::ClientInner;
 use crate::raw::guard::RawGuard;
 use crate::raw::guard::release::{PendingRelease, send_all};
@@ -36,7 +35,9 @@ use crate::raw::lease::Lease;
 use crate::raw::local_queue::Turn;
 use crate::raw::request::{AcquireRequest, Acquisition, Admission};
 use crate::timing::RETRY_DELAY;
+use crate::transport::{Failure, Pipeline};
 use crate::util::signal::Signal;
+use crate::util::slot::slot_of;
 use crate::wait::Wait;
 
 /// The guards of a set of mutexes that are held together.
@@ -177,9 +178,9 @@ impl Drop for RawMultiGuard {
 
 /// Whether `requests` are for different slots of a cluster, and so perhaps for different shards.
 fn spans_slots(client: &ClientInner, requests: &[AcquireRequest]) -> bool {
-    let slot = |request: &AcquireRequest| Keys::slot_of(&request.keys.lock);
+    let slot = |request: &AcquireRequest| slot_of(&request.keys.lock);
     let is_elsewhere = |request| slot(request) != slot(&requests[0]);
-    client.backend.cluster().is_some() && requests.iter().any(is_elsewhere)
+    client.backend.store.kind() == TopologyKind::Cluster && requests.iter().any(is_elsewhere)
 }
 
 /// Returns the mutexes that a call that does not wait tries next, if it has the first `held`.
@@ -316,7 +317,7 @@ fn recheck(leases: &[Lease], call: &Call) -> Result<()> {
         |_| RETRY_DELAY,
         || {
             let budget = backend.budget().capped_at(before_rollbacks(call.cutoff()));
-            let replies = begin_all(leases, |lease, pipeline| {
+            let replies = Pipeline::begin_all(leases, |lease, pipeline| {
                 let inspect =
                     Inspect::new(lease.keys().clone(), Question::Lease(lease.state.owner()));
                 backend.store.begin_inspect(inspect, budget, pipeline)

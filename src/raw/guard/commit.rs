@@ -20,11 +20,12 @@ use redis::{FromRedisValue, Pipeline};
 
 use super::RawGuard;
 use super::release::{interpret, release_command};
-use crate::backend::{Backend, Commit, Failure, Hazard, RoundTrips};
+use crate::backend::{Backend, Hazard};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Expected, Fence, Outcome, Ownership, Transaction};
 use crate::raw::lease::{Lease, LeaseState};
 use crate::timing::{Backoff, MAX_CONFIRM_TIME, POLL_INTERVAL, RETRY_DELAY};
+use crate::transport::{Commit, Failure, RoundTrips, Watched};
 use crate::util::signal::Signal;
 
 /// Commits `pipeline` only if all `leases` are still held. There must be at least one.
@@ -94,10 +95,10 @@ fn commit<T: FromRedisValue>(
         };
         let failure = match primaries.transact(&transaction, round_trips, backend.budget()) {
             Ok(Commit::Committed(results)) => return transaction.decode(results),
-            Ok(Commit::NotHeld(index)) => {
-                return Err(leases[index].state.lose(LossReason::Revoked));
+            Ok(Commit::Unmet(index)) if let Some(lease) = leases.get(index) => {
+                return Err(lease.state.lose(LossReason::Revoked));
             }
-            Ok(Commit::Changed) => return Err(Expected::unmet()),
+            Ok(Commit::Unmet(_)) => return Err(Expected::unmet()),
             // The transaction watches the lock keys, so even a renewal aborts it. If a lock was
             // lost instead, the next attempt finds out.
             Ok(Commit::Aborted) => {

@@ -23,10 +23,11 @@ use super::deadlock;
 use super::lease::{HeldLease, Lease, LeaseState, Registrations, Watchdog, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
-use crate::backend::{FollowUp, Hazard, Hold};
+use crate::backend::{FollowUp, Hazard};
 use crate::error::{LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Downgrade, Holder, Mode, Outcome, Owner, Rollback};
 use crate::telemetry::EventKind;
+use crate::transport::Hold;
 use crate::util::counter::Counted;
 use crate::util::signal::Signal;
 

@@ -10,8 +10,7 @@
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::{Duration, Instant};
 
-use crate::backend::pipeline::{PendingReply, Pipeline, begin_all};
-use crate::backend::{Budget, Cause, Failure, FollowUp, Hazard, Origin, follow_up};
+use crate::backend::{FollowUp, Hazard, Origin, follow_up};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::fencing::FencingToken;
 use crate::options::LeasePolicy;
@@ -23,6 +22,7 @@ use crate::raw::local_queue::QueueHead;
 use crate::raw::request::Acquisition;
 use crate::telemetry::EventKind;
 use crate::timing::{MAX_HANDOFFS, MAX_VERDICT_WAIT, cap, earliest};
+use crate::transport::{Budget, Cause, Failure, PendingReply, Pipeline};
 use crate::util::counter::{Counted, wait_until};
 
 /// A release whose lease has ended, but whose script has not been sent.
@@ -63,7 +63,7 @@ pub(in crate::raw) fn send_all(
 ) -> Result<()> {
     depart_together(&mut releases);
     let began_at = Instant::now();
-    let begun = begin_all(releases, |mut release, pipeline| {
+    let begun = Pipeline::begin_all(releases, |mut release, pipeline| {
         let script = release.begin(began_at, cutoff, pipeline);
         (release, script)
     });

@@ -15,12 +15,13 @@ use std::time::Instant;
 use super::RawGuard;
 use super::commit::{Retries, end_leases};
 use super::release::interpret;
-use crate::backend::{Backend, Budget, Cause, Failure, Hazard};
+use crate::backend::{Backend, Hazard};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{
-    Change, Command, Expected, Owner, Ownership, Store, StoreReply, StoredValue, holder_beside,
+    Change, Expected, Owner, Ownership, Store, StoreReply, StoredValue, holder_beside,
     mutex_conflict,
 };
+use crate::transport::{Budget, Cause, Command, Failure, Subscriber};
 
 impl RawGuard {
     /// Returns the shared value, if it has come with the grant.
@@ -175,7 +176,7 @@ impl RawGuard {
             if failure.cause != Cause::TimedOut && !is_unreplicated(&failure) {
                 retry_at = retries.next_at();
             }
-            let may_retry = failure.is_transient() && command.is_retry_safe();
+            let may_retry = failure.is_transient() && command.policy().is_retry_safe;
             if !may_retry || !retries.allows(retry_at) || retries.pause_until(retry_at).is_err() {
                 break;
             }

@@ -14,10 +14,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::state::LeaseState;
-use crate::backend::{Backend, Budget, Cause, Failure, Hold};
+use crate::backend::Backend;
 use crate::error::{Delivery, LossReason};
 use crate::protocol::{Owner, Ownership, Renew};
 use crate::timing::{MAX_VERDICT_WAIT, is_long_hold};
+use crate::transport::{Budget, Cause, Failure, Hold};
 use crate::util::clock::{BootTime, Clock};
 use crate::util::signal::Signal;
 

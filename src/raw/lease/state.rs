@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::backend::{Backend, Failure};
+use crate::backend::Backend;
 use crate::error::{Error, LossReason, Result};
 use crate::fencing::FencingToken;
 use crate::options::LeasePolicy;
@@ -36,6 +36,7 @@ use crate::raw::exit_state::{Exit, Unfinished};
 use crate::raw::local_queue::QueueHead;
 use crate::raw::request::{AcquireRequest, Acquisition, Predecessor, deadline_after};
 use crate::telemetry::{Event, EventKind, Telemetry};
+use crate::transport::Failure;
 use crate::util::clock::{AtomicBootTime, BootTime, Clock};
 use crate::util::signal::Signal;
 

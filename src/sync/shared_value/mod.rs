@@ -13,7 +13,6 @@ use serde::de::DeserializeOwned;
 
 use self::json::Draft;
 use crate::admin::{self, LockInfo};
-use crate::backend::Budget;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, KeyProblem, Result};
 use crate::options::{LockOptions, check_duration};
@@ -22,6 +21,7 @@ use crate::protocol::{
     ValueSpec, check_not_a_mutex,
 };
 use crate::raw::{Queueing, RawGuard, RawLock, transaction, transaction_if};
+use crate::transport::Budget;
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ClientBuilder, Mutex};

@@ -1,0 +1,234 @@
+//! One attempt at a fenced transaction on one node.
+//!
+//! An attempt takes two round trips, which a [`Watched`] builds. The first watches and checks its
+//! conditions, and contains none of the application's commands, so it is safe to repeat. The second
+//! contains those commands and `EXEC`, and is sent at most once. A read may [combine](RoundTrips)
+//! the two.
+//!
+//! `WATCH` and `MULTI` belong to the socket, so both round trips have to use the same one, and it
+//! must not return to the pool in between. If it went back inside a `MULTI`, the server would queue
+//! the next caller's script instead of running it.
+
+mod replies;
+mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use self::replies::Commit;
+use self::replies::{check_conditions, interpret_commit};
+pub(super) use self::watch::honors_watch;
+use super::confirmation::{Operation, Reply, Stakes};
+use super::hold::Hold;
+use super::replica_wait::Acks;
+use super::replicas::{Replicas, question};
+use super::request::Request;
+use super::{Node, direct, overflow};
+use crate::error::{Delivery, Error, ErrorKind};
+use crate::timing::MAX_REPLICA_HOLD;
+use crate::transport::command::Watched;
+use crate::transport::connection::Connection;
+use crate::transport::{Budget, Failure, Scope};
+
+/// Returns how long the caller still waits for an `EXEC` that has been sent. A cancellation can
+/// shorten that at any time. The `EXEC` gets at least one I/O timeout.
+type CommitTimeout<'a> = &'a dyn Fn() -> Duration;
+
+/// How an attempt has ended, and the result of the `WAIT` behind its commit.
+type Outcome = (Commit, Option<Result<Acks, Failure>>);
+
+/// How an attempt sends the two halves of a transaction.
+#[derive(Clone, Copy)]
+pub(crate) enum RoundTrips<'a> {
+    /// Together, with the ordinary I/O timeout. The commands then run even if a fence does not
+    /// hold, so they must only read.
+    One,
+    /// In turn. The first reply shows that the connection works, so the second can be awaited
+    /// for much longer.
+    Two(CommitTimeout<'a>),
+}
+
+/// The verdict on a commit that replicas lack is awaited for as long as the commit itself.
+impl Hold for RoundTrips<'_> {
+    fn time_left(&self, waited: Duration) -> Duration {
+        let at_least = MAX_REPLICA_HOLD.saturating_sub(waited);
+        match self {
+            Self::One => at_least,
+            Self::Two(timeout) => at_least.max(timeout()),
+        }
+    }
+}
+
+impl Operation for dyn Watched + '_ {
+    type Reply = Commit;
+
+    fn stakes(&self, commit: &Commit) -> Stakes<'_> {
+        let has_run = matches!(commit, Commit::Committed(_) | Commit::Unreplicated(_));
+        Stakes {
+            written: (has_run && !self.is_read()).then(|| self.keys()),
+            replicas: match commit {
+                Commit::Committed(_) if !self.is_read() => Scope::All,
+                _ => Scope::None,
+            },
+            is_durable: has_run,
+            is_tracked: false,
+        }
+    }
+}
+
+impl Node {
+    /// Runs `transaction` once, and leaves its connection fit for the next request.
+    pub(in crate::transport) fn transact(
+        &self,
+        transaction: &dyn Watched,
+        round_trips: RoundTrips<'_>,
+        mut budget: Budget,
+    ) -> Result<Reply<Commit>, Failure> {
+        if !transaction.is_read() {
+            let checkout = || Ok((&self.pool, self.pool.checkout(budget)?));
+            budget = self.replicas.survey(checkout, budget)?;
+        }
+        let mut pooled = overflow::checkout(&self.pool, self.overflow.as_ref(), budget)?;
+        let RoundTrips::Two(timeout) = round_trips else {
+            return direct::run_idempotent(&self.endpoint, budget, || {
+                let connection = self.pool.connect(&mut pooled, budget)?;
+                let result = read(connection, transaction, budget);
+                finish(connection, result, budget)
+            });
+        };
+        let prepared = direct::run_idempotent(&self.endpoint, budget, || {
+            let connection = self.pool.connect(&mut pooled, budget)?;
+            prepare(connection, transaction, &self.replicas, budget)
+        });
+        let connection = match pooled.managed.connection() {
+            Ok(connection) => connection,
+            // Connecting has failed, and `prepared` says why.
+            Err(closed) => return Err(prepared.err().unwrap_or(closed)),
+        };
+        let result = prepared.and_then(|refusal| match refusal {
+            Some(refusal) => Ok((refusal, None)),
+            None => self.commit(connection, transaction, timeout, budget),
+        });
+        finish(connection, result, budget)
+    }
+
+    /// Makes the second round trip, and waits for the replicas if it commits a write.
+    ///
+    /// This never calls `Request::prepare_resend`, so the `EXEC` is sent at most once.
+    fn commit(
+        &self,
+        connection: &mut Connection,
+        transaction: &dyn Watched,
+        timeout: CommitTimeout<'_>,
+        budget: Budget,
+    ) -> Result<Outcome, Failure> {
+        let primacy = &self.replicas.primacy;
+        let term = connection.term();
+        // A commit on a replaced primary would be indeterminate, so it is not even sent. If the first
+        // round trip has met a dead socket, only a count may reveal that.
+        let checked = self
+            .replicas
+            .ensure_counted(budget)
+            .and_then(|_| primacy.check(term));
+        checked.map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
+
+        // Giving up on a reply makes the outcome indeterminate, so each gets a long time. In a
+        // planned failover, the old primary is about to reject the `EXEC`, which makes it safe to
+        // repeat, so even a replaced server gets one more I/O timeout.
+        let io = self.timeouts().io;
+        let timeout = || timeout().max(io);
+        let read = |connection: &mut Connection, _| {
+            let limit = timeout();
+            let receive = |timeout| connection.read_within(timeout).transpose();
+            let reply = primacy.await_reply(term, timeout, io, receive);
+            reply.unwrap_or_else(|| Err(connection.time_out(limit)))
+        };
+        let scope = if transaction.is_read() {
+            Scope::None
+        } else {
+            Scope::All
+        };
+        let mut request = Request::new(redis::pipe(), budget);
+        transaction.commit(&mut request.commands);
+        let wait = self.replicas.wait(scope, term, io);
+        direct::send_with(connection, &mut request, wait, read);
+        let commit = interpret_commit(connection, transaction, request.take_replies()?)?;
+        if !matches!(commit, Commit::Committed(_)) {
+            return Ok((commit, None));
+        }
+
+        // The replicas that `min_replicas` requires get much longer than that first `WAIT` took.
+        if let Some(Err(failure)) = &request.acks
+            && failure.error.kind() == ErrorKind::Replication
+        {
+            request.commands.clear();
+            let wait = self.replicas.wait(Scope::Minimum, term, timeout());
+            direct::send_with(connection, &mut request, wait, read);
+        }
+        match request.acks {
+            Some(Err(failure)) if self.pool.config.min_replicas > 0 => {
+                Ok((Commit::Unreplicated(failure), None))
+            }
+            acks => Ok((commit, acks)),
+        }
+    }
+}
+
+/// Makes the first round trip. Returns how the attempt ends, unless it may commit.
+fn prepare(
+    connection: &mut Connection,
+    transaction: &dyn Watched,
+    replicas: &Arc<Replicas>,
+    budget: Budget,
+) -> Result<Option<Commit>, Failure> {
+    if !transaction.is_read() && !honors_watch(connection, transaction.keys(), budget)? {
+        return Err(Error::ignored_watch(&connection.address()).into());
+    }
+    let mut commands = redis::pipe();
+    let has_survey = replicas.needs_survey();
+    if has_survey {
+        commands.add_command(question());
+    }
+    transaction.prepare(&mut commands);
+    let mut replies = connection.send_pipeline(&commands, budget)?;
+    if has_survey {
+        replicas.record_answer(connection.term(), Some(&replies.remove(0)));
+    }
+    check_conditions(connection, transaction, &replies)
+}
+
+/// Makes both round trips as one.
+fn read(
+    connection: &mut Connection,
+    transaction: &dyn Watched,
+    budget: Budget,
+) -> Result<Outcome, Failure> {
+    assert!(transaction.is_read(), "a write must wait for its fences");
+    let mut commands = redis::pipe();
+    transaction.prepare(&mut commands);
+    let first_half = commands.len();
+    transaction.commit(&mut commands);
+    let mut replies = connection.send_pipeline(&commands, budget)?;
+    let second_half = replies.split_off(first_half);
+    let refusal = check_conditions(connection, transaction, &replies)?;
+    // This comes first, because a proxy that drops commands may misreport the fences too.
+    let commit = interpret_commit(connection, transaction, second_half)?;
+    Ok((refusal.unwrap_or(commit), None))
+}
+
+/// Leaves `connection` fit for the next request or closes it, and seals the `result`.
+fn finish(
+    connection: &mut Connection,
+    result: Result<Outcome, Failure>,
+    budget: Budget,
+) -> Result<Reply<Commit>, Failure> {
+    match &result {
+        // `EXEC` ends the `WATCH` and the `MULTI`, even if it aborts.
+        Ok((Commit::Committed(_) | Commit::Unreplicated(_) | Commit::Aborted, _)) => {}
+        // A late reply to `EXEC` may be pending.
+        Err(failure) if failure.delivery == Delivery::MaybeApplied => connection.close(),
+        // The attempt may have stopped between `MULTI` and `EXEC`.
+        Ok((Commit::Unmet(_), _)) | Err(_) => connection.reset(budget),
+    }
+    result.map(|(commit, acks)| Reply::new(commit, connection.term(), acks, budget))
+}

@@ -1,0 +1,129 @@
+//! What the replies to a transaction mean.
+
+use redis::{RedisError, ServerError, Value};
+
+use crate::error::{Delivery, Error, ErrorKind, MIGRATION_HINT};
+use crate::transport::command::{KeyGroup, Watched};
+use crate::transport::connection::Connection;
+use crate::transport::error_reply::REHASHING;
+use crate::transport::{Cause, Failure};
+use crate::util::slot::slot_of;
+
+/// The known outcomes of an attempt. A [`Failure`] that may have been applied means that the
+/// `EXEC` may still be in flight.
+pub(crate) enum Commit {
+    Committed(Vec<Value>),
+    /// Committed on the primary, but not acknowledged by enough replicas.
+    Unreplicated(Failure),
+    /// A watched key changed, perhaps only through a renewal.
+    Aborted,
+    /// The condition with this index does not hold.
+    Unmet(usize),
+}
+
+/// Interprets the `replies` to the second half.
+pub(super) fn interpret_commit(
+    connection: &mut Connection,
+    transaction: &dyn Watched,
+    mut replies: Vec<Value>,
+) -> Result<Commit, Failure> {
+    match replies.pop() {
+        // Each of the remaining replies belongs to a command, which must have a result too.
+        Some(Value::Array(results)) if results.len() < replies.len() => {
+            let problem = "drops commands from transactions";
+            let error = Error::unsupported_proxy(&connection.address(), problem);
+            Err(Failure::maybe_applied(error))
+        }
+        Some(Value::Array(results)) => Ok(Commit::Committed(results)),
+        Some(Value::Nil) => Ok(Commit::Aborted),
+        Some(Value::ServerError(error)) if !proves_abort(&error) => {
+            let failure = connection.handle_error(error.into());
+            Err(failure.with_delivery(Delivery::MaybeApplied))
+        }
+        Some(Value::ServerError(abort)) => {
+            // `EXECABORT` only says that a command could not be queued. That command's own reply
+            // says why.
+            let cause = replies
+                .into_iter()
+                .find_map(|reply| reply.extract_error().err());
+            let failure = rejection(
+                connection,
+                transaction.keys(),
+                cause.unwrap_or(abort.into()),
+            );
+            let kind = failure.error.kind();
+            if failure.cause == Cause::Other
+                && matches!(kind, ErrorKind::Script | ErrorKind::Unsupported)
+            {
+                // One of the application's commands is malformed or unknown.
+                let error = Error::new(ErrorKind::Command, failure.error.message());
+                return Err(Failure::not_applied(error));
+            }
+            Err(failure)
+        }
+        _ => Err(Failure::malformed(&connection.address(), "EXEC")),
+    }
+}
+
+/// Whether this reply to `EXEC` proves that the commands have not run.
+///
+/// Other errors may come from a proxy that has forwarded the `EXEC` and then lost its connection to
+/// the server.
+fn proves_abort(error: &ServerError) -> bool {
+    let details = error.details().unwrap_or("");
+    match error.code() {
+        "EXECABORT" | "MOVED" | "ASK" | "CROSSSLOT" | "NOPERM" => true,
+        "TRYAGAIN" => details == REHASHING,
+        _ => details.starts_with("unknown command"),
+    }
+}
+
+/// Interprets the `replies` to the first half. Returns how the attempt ends, unless it may commit.
+pub(super) fn check_conditions(
+    connection: &mut Connection,
+    transaction: &dyn Watched,
+    replies: &[Value],
+) -> Result<Option<Commit>, Failure> {
+    for reply in replies {
+        // A lock key of the wrong type is simply not held.
+        if let Value::ServerError(error) = reply
+            && error.code() != "WRONGTYPE"
+        {
+            return Err(rejection(
+                connection,
+                transaction.keys(),
+                error.clone().into(),
+            ));
+        }
+    }
+    Ok(transaction.unmet_condition(replies).map(Commit::Unmet))
+}
+
+/// Classifies an error reply that prevented a commit under the lock with `keys`.
+pub(super) fn rejection(
+    connection: &mut Connection,
+    keys: &dyn KeyGroup,
+    error: RedisError,
+) -> Failure {
+    let slot = slot_of(keys.routing_key());
+    // A redirect for another slot is about one of the application's keys, so following it would
+    // only lead away from the lock.
+    let redirects_other_slot = error
+        .redirect_node()
+        .is_some_and(|(_, other)| other != slot);
+    if error.code() == Some("CROSSSLOT") || redirects_other_slot {
+        return Failure::not_applied(
+            Error::invalid("the keys of a transaction must share the lock's hash slot")
+                .with_hint("give the lock name and the keys one hash tag, such as {stock}"),
+        );
+    }
+    let failure = connection.handle_error(error);
+    match failure.cause {
+        // The lock and the data may be on different nodes, so wait for the migration to finish.
+        Cause::Ask(_) => {
+            let error = Error::unavailable("the lock's slot is being migrated");
+            Failure::not_applied(error.with_hint(MIGRATION_HINT)).with_cause(Cause::Migrating)
+        }
+        _ => failure.with_delivery(Delivery::NotApplied),
+    }
+}
