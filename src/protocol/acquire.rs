@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value};
 
-use super::duration::millis;
 use super::keys::Keys;
-use super::lua::{self, Script};
+use super::lua::Script;
 use super::record::{Identity, Mode, Owner};
 use super::reply::{AcquireReply, Busy, Sighting};
-use super::script::adding;
+use super::script::{adding, millis};
 use crate::error::Result;
 use crate::transport::{Command, Invocation, KeyGroup, Lane, Policy, Scope, Source};
 
@@ -167,10 +166,6 @@ impl<S: AcquireSpec> Command for Acquire<S> {
     }
 }
 
-/// Asks for an exclusive lock.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct MutexSpec;
-
 /// The replies of a script that only grants or refuses the lock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NoReply {}
@@ -181,28 +176,9 @@ impl FromRedisValue for NoReply {
     }
 }
 
-impl AcquireSpec for MutexSpec {
-    type Reply = NoReply;
-    type Done = !;
-
-    fn mode(&self) -> Mode {
-        Mode::Exclusive
-    }
-
-    fn invocation(acquire: &Acquire<Self>) -> Invocation {
-        acquire
-            .invoke(&lua::MUTEX_ACQUIRE)
-            .optional_arg(acquire.valid_sighting())
-    }
-
-    fn conclude(&self, reply: NoReply) -> Result<!> {
-        match reply {}
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::protocol::lua;
     use crate::timing::{MAX_BLOCK, MAX_HANDOFFS, MAX_IDLE, REDLOCK_TOKEN_STEP, RESERVATION};
 
     #[test]

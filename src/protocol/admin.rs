@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::acquire::QUARANTINE_KEY;
-use super::duration::millis;
 use super::keys::Keys;
 use super::lua;
 use super::record::Owner;
 use super::reply::{Ownership, Snapshot};
-use super::script::by_kind;
+use super::script::{by_kind, millis};
 use crate::fencing::FencingToken;
 use crate::transport::{Command, Invocation, KeyGroup};
 

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use super::acquire::{Acquire, AcquireSpec, NoReply, QUARANTINE_KEY, WakeKey};
 use super::admin::ForceUnlock;
-use super::cleanup::Cleanup;
-use super::duration::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Holder, Owner};
+use super::release::Cleanup;
 use super::reply::{AcquireReply, Ownership};
-use super::script::{adding, removing};
+use super::script::{adding, millis, removing};
 use crate::fencing::FencingToken;
 use crate::transport::{Command, Invocation, KeyGroup, Policy};
 

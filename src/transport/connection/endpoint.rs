@@ -16,6 +16,7 @@ use super::capabilities::{Capabilities, Capability};
 use super::credentials::{AbandonedCalls, CredentialsProvider};
 use super::health::Health;
 use super::lineage::{Lineage, Term};
+use super::lockout::Lockout;
 use super::resolver::Resolver;
 #[cfg(feature = "tls-no-provider")]
 use super::tls::Connector;
@@ -50,6 +51,7 @@ pub(crate) struct Endpoint {
     #[cfg(feature = "tls-no-provider")]
     pub(super) tls: Option<Arc<Connector>>,
     pub(crate) health: Health,
+    pub(crate) lockout: Lockout,
     /// Measures the age of sockets.
     pub(crate) clock: Clock,
     pub(crate) capabilities: Capabilities,
@@ -92,6 +94,7 @@ impl Endpoint {
             topology_changes: AtomicU64::new(0),
             replaced_at: Mutex::default(),
             health: Health::default(),
+            lockout: Lockout::default(),
             clock: Clock::default(),
             capabilities: Capabilities::default(),
             credentials: None,
@@ -145,6 +148,7 @@ impl Endpoint {
             *self.resolver.lock() = resolver_for(info.addr());
             self.record_topology_change();
             self.health.reset();
+            self.lockout.clear();
         }
     }
 

@@ -80,7 +80,7 @@ impl Connection {
         let timeout = budget.connect_timeout();
         let socket = endpoint.connect(timeout).map_err(|failure| {
             if is_suspicious(&failure, timeout) && term == endpoint.term() {
-                endpoint.health.record_lockout(&failure.error);
+                endpoint.lockout.record(&failure.error);
             }
             failure.with_delivery(Delivery::NotApplied)
         })?;
@@ -370,7 +370,7 @@ impl Connection {
     /// very short timeout could thus close the last connection that can renew leases. To prevent
     /// that, the minimum is higher during a lockout.
     pub(crate) fn min_timeout(&self) -> Duration {
-        if self.working.is_some() && self.endpoint.health.is_locking_out() {
+        if self.working.is_some() && self.endpoint.lockout.is_active() {
             MIN_MEANINGFUL_TIMEOUT
         } else {
             MIN_TIMEOUT
@@ -473,11 +473,10 @@ impl Connection {
             // The reply says nothing about the server that the node leads to now.
             return Ok(Some(reply));
         }
-        let health = &self.endpoint.health;
-        health.record_reply(sent_at, Instant::now());
+        self.endpoint.health.record_reply(sent_at, Instant::now());
         if self.working.is_none() && !matches!(reply, Value::ServerError(_)) {
             self.working = Some(self.counter.add());
-            health.clear_lockout();
+            self.endpoint.lockout.clear();
         }
         Ok(Some(reply))
     }
@@ -525,7 +524,7 @@ impl Connection {
         } else if self.working.is_none() {
             // The server accepts connections but does not serve them. Older ones may work.
             self.avoid_peer();
-            endpoint.health.record_lockout(&failure.error);
+            endpoint.lockout.record(&failure.error);
         } else {
             // A healthy server also closes idle connections, so only a timeout counts against its
             // address.

@@ -1,23 +1,18 @@
 //! What recent requests have revealed about a node.
 //!
-//! The conditions below are independent, so a node can be in several at once.
+//! The conditions below are independent, so a node can be in both at once.
 //!
 //! | Condition | Begins when | Ends | Effect |
 //! |---|---|---|---|
 //! | Timed out | [`Health::record_timeout`] is called | With any reply | For the first [`RECOVERY_DELAY`], the node is *unresponsive*, and releases may be left to the background |
 //! | Silent | A connection waits for a reply | With the next reply, on any connection | A silence that exceeds the usual round trip by [`MIN_STALL`] is a *stall*, which can hide a [failover](crate::transport::primary) |
-//! | Lockout | Connecting fails, or a new socket fails before it has served a request | When a new socket serves one | Requests share the sockets that are still open |
 //!
-//! A move to a new primary ends all of them.
-//!
-//! Missing a timeout below [`MIN_MEANINGFUL_TIMEOUT`](crate::timing::MIN_MEANINGFUL_TIMEOUT)
-//! does not begin a lockout.
+//! A move to a new primary ends both.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::error::Error;
 use crate::timing::{MIN_STALL, RECOVERY_DELAY};
 use crate::util::counter::{Counted, Counter};
 
@@ -38,7 +33,6 @@ struct State {
     round_trips: [Option<Duration>; 2],
     /// How long the last write then waited for replicas, if any has.
     replica_wait: Option<Duration>,
-    lockout: Option<Lockout>,
 }
 
 impl State {
@@ -46,14 +40,6 @@ impl State {
         let round_trips = self.round_trips.into_iter().flatten();
         round_trips.min().unwrap_or_default()
     }
-}
-
-/// Lasts from a failed attempt to connect until a new connection serves a request.
-struct Lockout {
-    /// The first failure, until it has been logged.
-    error: Option<Error>,
-    /// When connecting last failed.
-    at: Instant,
 }
 
 impl Health {
@@ -103,40 +89,6 @@ impl Health {
         state.timed_out_at = None;
         state.awaiting = Counter::default();
         state.silent_since = None;
-        state.lockout = None;
-    }
-
-    /// Begins a lockout. One that has already begun keeps its error.
-    pub(super) fn record_lockout(&self, error: &Error) {
-        let at = Instant::now();
-        let mut state = self.0.lock();
-        if let Some(lockout) = &mut state.lockout {
-            lockout.at = at;
-        } else {
-            let error = Some(error.clone());
-            state.lockout = Some(Lockout { error, at });
-        }
-    }
-
-    pub(super) fn clear_lockout(&self) {
-        self.0.lock().lockout = None;
-    }
-
-    pub(crate) fn is_locking_out(&self) -> bool {
-        self.0.lock().lockout.is_some()
-    }
-
-    /// Returns the cause of a lockout, but only once.
-    pub(crate) fn take_lockout_error(&self) -> Option<Error> {
-        self.0.lock().lockout.as_mut()?.error.take()
-    }
-
-    /// Whether connecting has failed within the last [`RECOVERY_DELAY`].
-    pub(crate) fn has_just_locked_out(&self, now: Instant) -> bool {
-        let lockout = &self.0.lock().lockout;
-        lockout
-            .as_ref()
-            .is_some_and(|r| now < r.at + RECOVERY_DELAY)
     }
 
     /// Whether a timeout was recorded, however long ago, and the node has not replied since.
@@ -173,18 +125,6 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lockout_outlasts_the_pause_after_it() {
-        let health = Health::default();
-        let before = Instant::now();
-        health.record_lockout(&Error::unavailable("refused"));
-        assert!(health.has_just_locked_out(before));
-        assert!(!health.has_just_locked_out(Instant::now() + RECOVERY_DELAY));
-        assert!(health.is_locking_out());
-        health.clear_lockout();
-        assert!(!health.has_just_locked_out(before) && !health.is_locking_out());
-    }
 
     #[test]
     fn timeout_expires_and_any_reply_clears_it() {

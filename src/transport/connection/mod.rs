@@ -2,8 +2,8 @@
 //!
 //! An [`Endpoint`] is a node's address and credentials. Its `handshake` gets the host's addresses
 //! from a `resolver`, lets `dial` reach one of them, and opens a `socket` there, in plaintext or
-//! with `tls`. The endpoint also keeps the node's `health` and `capabilities`, which its
-//! `diagnosis` of a failure draws on.
+//! with `tls`. The endpoint also keeps the node's `health`, `lockout` and `capabilities`, which
+//! its `diagnosis` of a failure draws on.
 //!
 //! A [`Connection`] sends requests on one socket. The r2d2 pools hold each in a
 //! [`ManagedConnection`], which opens it on first use.
@@ -17,6 +17,7 @@ mod established;
 mod handshake;
 mod health;
 mod lineage;
+mod lockout;
 mod managed;
 mod resolver;
 mod role;

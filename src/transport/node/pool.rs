@@ -170,7 +170,7 @@ impl Pool {
             return pooled.managed.connection();
         }
         // Another attempt to connect would probably fail too, and could take a whole timeout.
-        let has_just_locked_out = self.endpoint().health.has_just_locked_out(Instant::now());
+        let has_just_locked_out = self.endpoint().lockout.is_recent(Instant::now());
         if has_just_locked_out && self.fall_back(pooled, budget) {
             return pooled.managed.connection();
         }
@@ -268,7 +268,7 @@ impl Pool {
     }
 
     fn warn_about_lockout(&self) {
-        if let Some(error) = self.endpoint().health.take_lockout_error() {
+        if let Some(error) = self.endpoint().lockout.take_error() {
             self.config.reporter.warn(format!(
                 "using existing connections to {}, regardless of their age, because new ones \
                  cannot be opened: {error}",

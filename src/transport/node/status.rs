@@ -58,7 +58,7 @@ impl Node {
 
     /// Whether no connection is open, and the last attempt to open one failed.
     pub(crate) fn is_unreachable(&self) -> bool {
-        self.endpoint.health.is_locking_out() && self.pool.working_pools().next().is_none()
+        self.endpoint.lockout.is_active() && self.pool.working_pools().next().is_none()
     }
 
     #[cfg(feature = "serde")]

@@ -1,13 +1,41 @@
-//! What a new caller of `lock_any` learns from its one look at the gate.
-//!
-//! `raw/acquire/any.rs` explains the gate, and what the caller does in each state.
+//! What only mutexes use: their acquire, and the gate of a set of them.
 
 use std::time::Duration;
 
+use super::acquire::{Acquire, AcquireSpec, NoReply};
+use super::lua;
+use super::record::Mode;
 use super::reply::Snapshot;
+use crate::error::Result;
 use crate::timing::MAX_GATE_ROUND_TRIPS;
+use crate::transport::Invocation;
 
-/// How well callers get through a gate. The variants are ordered from best to worst.
+/// Asks for an exclusive lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MutexSpec;
+
+impl AcquireSpec for MutexSpec {
+    type Reply = NoReply;
+    type Done = !;
+
+    fn mode(&self) -> Mode {
+        Mode::Exclusive
+    }
+
+    fn invocation(acquire: &Acquire<Self>) -> Invocation {
+        acquire
+            .invoke(&lua::MUTEX_ACQUIRE)
+            .optional_arg(acquire.valid_sighting())
+    }
+
+    fn conclude(&self, reply: NoReply) -> Result<!> {
+        match reply {}
+    }
+}
+
+/// How well the callers of `lock_any` get through their gate, from best to worst.
+///
+/// `raw/acquire/any.rs` explains the gate, and what a caller does in each state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum GateState {
     /// The gate has neither a lease nor a waiter.
@@ -35,10 +63,9 @@ impl GateState {
 
 #[cfg(test)]
 mod tests {
-    use redis::{Value, from_redis_value};
-
     use super::GateState::{Idle, Moving, Stuck};
     use super::*;
+    use redis::{Value, from_redis_value};
 
     const OWNER: &str = "0123456789abcdef0123456789abcdef";
     /// The server's Unix time, in milliseconds.

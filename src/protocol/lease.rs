@@ -1,15 +1,17 @@
-//! The command that keeps a lease alive.
+//! The commands that make a lease last longer or shorter, and what its holder says about it.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::duration::millis;
+use redis::{RedisWrite, ToRedisArgs};
+
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Owner};
 use super::reply::Ownership;
-use super::script::by_kind;
-use super::testimony::Testimony;
+use super::script::{by_kind, millis, removing};
+use crate::fencing::FencingToken;
 use crate::transport::{Command, Invocation, KeyGroup, Lane, Policy, PrimaryCheck, Scope};
 use crate::util::signal::Signal;
 
@@ -94,6 +96,78 @@ impl Command for Renew {
 
     fn withdrawn(&self) -> Option<Arc<Signal>> {
         self.withdrawn.clone()
+    }
+}
+
+/// Makes a lease last at most `ttl` from the arrival of the command. A late or repeated copy is
+/// harmless: it never lengthens a lease, and it shortens it less than a prompt one would.
+#[derive(Clone, Debug)]
+pub(crate) struct Shorten {
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) owner: Owner,
+    pub(crate) ttl: Duration,
+}
+
+impl Command for Shorten {
+    type Reply = Ownership;
+
+    fn keys(&self) -> &dyn KeyGroup {
+        &*self.keys
+    }
+
+    fn invocation(&self) -> Invocation {
+        let keys = &self.keys;
+        by_kind(keys, &lua::MUTEX_SHORTEN, &lua::PERMITS_SHORTEN)
+            .with_keys(&[&keys.lock, &keys.record])
+            .arg(self.owner)
+            .arg(millis(self.ttl))
+    }
+
+    /// The acquire has opened a socket for this lane, whereas renewals may not have one yet. If a
+    /// failover undoes this, the lease merely lasts for its whole TTL.
+    fn policy(&self) -> Policy {
+        removing(self.owner, true)
+    }
+}
+
+/// A holder's sighting of itself. It lets a renewal or a release notice that the server has
+/// forgotten the lease, even if nobody is waiting. See `lua/lib/testimony.lua`.
+///
+/// Its times refer to the server's clock, so it stays true however late or often it arrives.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Testimony {
+    /// The token that the server issued. It is also the time of the grant.
+    pub(crate) token: FencingToken,
+    /// At least this long after the grant, the server still had the lease.
+    pub(crate) confirmed_after: Duration,
+    /// The lease then had at least this long left.
+    pub(crate) left: Duration,
+}
+
+impl Testimony {
+    /// Appends the entry that the record needs in order to protect `holder` for `ttl_ms`.
+    pub(super) fn with_entry(self, holder: &Holder, ttl_ms: u64) -> String {
+        let holder = Holder {
+            fencing_token: self.token,
+            ..holder.clone()
+        };
+        format!("{self} {} term={ttl_ms}", holder.encode())
+    }
+}
+
+impl fmt::Display for Testimony {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let token = self.token.get();
+        let confirmed_at = Duration::from_micros(token) + self.confirmed_after;
+        // Both times are lower bounds, so they are rounded down.
+        let confirmed_ms = confirmed_at.as_millis();
+        write!(f, "{token} {confirmed_ms} {}", self.left.as_millis())
+    }
+}
+
+impl ToRedisArgs for Testimony {
+    fn write_redis_args<W: ?Sized + RedisWrite>(&self, out: &mut W) {
+        out.write_arg_fmt(self);
     }
 }
 
