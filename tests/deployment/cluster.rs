@@ -38,27 +38,6 @@ fn locks_and_notifications_are_routed_by_slot() -> TestResult {
 }
 
 #[test]
-fn holders_and_waiters_survive_a_shard_failover() -> TestResult {
-    let cluster = ClusterFixture::start(3, 1);
-    let (holder, other) = (cluster.builder().build()?, cluster.builder().build()?);
-    let name = cluster.name_on("job", 1);
-    let guard = LockType::Mutex.of(&holder, &name).lock()?;
-    let writer = holder.rw_lock(&name).write()?;
-    let waiter = enqueue_waiter(LockType::Mutex.of(&other, &name));
-    let mut primary = cluster.nodes[1].connection();
-    query::<()>(&mut primary, &format!("SET {{{name}}}probe 1"));
-    assert_eq!(query::<u8>(&mut primary, "WAIT 1 20000"), 1);
-    cluster.nodes[1].server.kill()?;
-    drop(other.mutex(cluster.name_on("other", 0)).lock()?);
-    wait_for_promotion(&cluster.nodes[4].server);
-
-    wait_for_renewals(&holder, 2);
-    let next = assert_handoff(guard, waiter)?;
-    assert_eq!(*next.predecessor(), Predecessor::Clean);
-    Ok(writer.lease().verify()?)
-}
-
-#[test]
 fn unresponsive_shard_does_not_defer_releases_on_another() -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     for node in &cluster.nodes {
@@ -238,5 +217,22 @@ fn waiter_is_notified_while_another_primary_is_frozen() -> TestResult {
         });
         cluster.nodes[frozen].server.resume()?;
     }
+    Ok(())
+}
+
+#[test]
+fn cluster_without_host_names_gets_a_hint() -> TestResult {
+    if skip_before((7, 0), "host names in a cluster") {
+        return Ok(());
+    }
+    let cluster = Cluster::start();
+    cluster
+        .node()
+        .query::<()>("CONFIG SET cluster-preferred-endpoint-type hostname");
+    let error = assert_fails(
+        probe(&cluster.builder().build()?, "job"),
+        ErrorKind::Unavailable,
+    );
+    assert_contains(error.hint().unwrap(), "cluster-announce-hostname");
     Ok(())
 }

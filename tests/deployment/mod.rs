@@ -4,10 +4,7 @@
 //! Behavior that is the same on every topology belongs in the conformance suite.
 
 mod acl;
-mod address_failover;
 mod batch;
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-mod batch_failover;
 mod cluster;
 mod cluster_discovery;
 mod cluster_reports;
@@ -15,8 +12,6 @@ mod configuration;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod connection_failures;
 mod credentials;
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-mod dead_primary;
 mod doctor_advice;
 mod environment;
 mod error_messages;
@@ -30,14 +25,11 @@ mod pool_growth;
 mod redis_py;
 mod redlock;
 mod redundancy;
-mod replaced_primary;
 mod replicas;
-mod replication;
 mod restart_quarantine;
 mod saved_input;
 mod sentinel;
 mod slot_migration;
-mod split_brain;
 mod test_server;
 mod tls;
 mod transaction_connections;

@@ -1,11 +1,27 @@
-//! How many replicas a new client waits for, when the servers' lists are misleading.
+//! How many replicas a client waits for, when the servers' lists are missing or misleading.
 
 use std::collections::HashMap;
 
+use rstest::rstest;
 use test_support::prelude::*;
 
-use super::shard::Discovery::{Cluster, OneAddress, Sentinel};
-use super::shard::{Shard, is_wait};
+use super::fixtures::proxied_primary::ProxiedPrimary;
+use super::fixtures::shard::Discovery::{Cluster, OneAddress, Sentinel};
+use super::fixtures::shard::{Shard, is_wait};
+
+#[rstest]
+fn either_list_of_replicas_is_enough(#[values(false, true)] only_announced: bool) -> TestResult {
+    let servers = ProxiedPrimary::start();
+    if only_announced {
+        let denial = reply_with("-NOPERM this user has no permissions to run the 'info' command");
+        servers.proxy.always(named("INFO"), denial);
+    } else {
+        servers.forbid_listing_replicas();
+    }
+    let _guard = servers.client().mutex("job").lock()?;
+    assert_eq!(servers.waits(), 1);
+    Ok(())
+}
 
 /// Returns the most replicas that any `WAIT` has asked for.
 fn most_wanted(shard: &Shard) -> u32 {
@@ -95,18 +111,6 @@ fn promoted_replica_counts_in_addition_to_the_connected_ones() {
         error_kind(join_thread(call))
     });
     assert_eq!(error, Some(ErrorKind::Cancelled));
-}
-
-#[test]
-fn server_without_replicas_costs_no_round_trip() -> TestResult {
-    let redis = ProxiedServer::start();
-    let client = client_with_long_timeouts(redis.builder());
-    client.mutex("job").lock()?.unlock()?;
-    assert!(client.flush(TIMEOUT));
-    // The check for eviction, the acquire and the release.
-    assert_eq!(redis.proxy.round_trips(), 3);
-    assert_eq!(redis.proxy.count(named("WAIT")), 0);
-    Ok(())
 }
 
 #[test]

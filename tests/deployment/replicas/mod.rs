@@ -1,15 +1,22 @@
-//! A client with default settings waits for the replicas that are in sync.
+//! Replicas and failovers. `tests/README.md` has a map of the topics.
 
-mod bad_replicas;
 mod counting;
-mod failovers;
-mod hosted;
-mod recovery;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod dead_primary;
+mod demotion;
+mod durability;
+mod failing_replicas;
+mod fixtures;
+mod hidden_replicas;
+mod holders;
+mod min_replicas;
+mod one_address;
+pub(super) mod planned_failover;
 mod releases;
-mod rules;
-mod shard;
+mod renewals;
+mod replaced_primary;
+mod split_brain;
 mod stand_ins;
-mod switch;
 mod table;
-mod traffic;
 mod verdicts;
+mod waiting;

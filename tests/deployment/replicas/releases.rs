@@ -4,8 +4,8 @@ use leasehold::Result;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use super::shard::Discovery::{self, Cluster, OneAddress, Sentinel};
-use super::shard::{Shard, bystander};
+use super::fixtures::shard::Discovery::{self, Cluster, OneAddress, Sentinel};
+use super::fixtures::shard::{Shard, bystander};
 
 const LOCK: &str = "a";
 

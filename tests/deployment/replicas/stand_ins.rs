@@ -5,9 +5,8 @@ use redis::pipe;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use super::recovery::awaits_replica;
-use super::shard::Discovery::{self, OneAddress, Sentinel};
-use super::shard::{Shard, is_wait};
+use super::fixtures::shard::Discovery::{self, OneAddress, Sentinel};
+use super::fixtures::shard::{Shard, awaits_replica, is_wait};
 
 /// Announces the promotion, and commits on a connection that still leads to the old primary.
 fn assert_late_commit_is_not_lost(shard: &Shard, guard: &MutexGuard) {

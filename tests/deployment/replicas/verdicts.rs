@@ -1,13 +1,16 @@
-//! A call that has its grant awaits the verdict on a silent replica, and so does `extend`.
+//! A reply that a silent replica lacks is held until the client has a verdict: either the replica
+//! has failed and the reply counts, or it has been promoted and the reply is void.
 
 use std::thread::JoinHandle;
 
-use leasehold::Result;
+use leasehold::{Error, Result};
 use rstest::rstest;
 use test_support::prelude::*;
 
-use super::shard::Discovery::{self, Cluster, OneAddress, Sentinel};
-use super::shard::{Shard, bystander, is_wait};
+use super::fixtures::proxied_primary::{ProxiedPrimary, commit, is_callers_wait, is_probe};
+use super::fixtures::shard::Discovery::{self, Cluster, OneAddress, Sentinel};
+use super::fixtures::shard::{Shard, bystander, is_wait};
+use crate::deployment::helpers::*;
 
 /// How long a call with a time limit awaits a verdict.
 const MAX_HOLD: Duration = secs(8);
@@ -193,4 +196,218 @@ fn hold_costs_no_mutex_of_a_set_its_lease() -> TestResult {
     shard.successor().server.kill()?;
     let guard = set.with_ttl(secs(3)).try_lock_for(secs(1))?;
     Ok(guard.unlock()?)
+}
+
+#[test]
+#[ignore = "long level"]
+fn held_grant_outlasts_its_ttl_and_is_renewed_at_the_end() -> TestResult {
+    let servers = ProxiedPrimary::start();
+    let client = servers.client();
+    servers.replica().kill()?;
+    let mutex = client.mutex("job").with_options(fixed_lease(ms(2900)));
+    let (elapsed, guard) = timed(|| mutex.lock());
+    let guard = guard?;
+    assert!(elapsed >= secs(3), "{elapsed:?}");
+    assert_eq!(*guard.predecessor(), Predecessor::Clean);
+    let last = servers
+        .proxy
+        .commands()
+        .into_iter()
+        .rfind(|request| request.script().is_some());
+    assert!(is_renewal(&last.unwrap()));
+    Ok(guard.lease().verify()?)
+}
+
+#[test]
+#[ignore = "long level"]
+fn hold_continues_while_a_sentinel_flags_a_promotion() -> TestResult {
+    let servers = ProxiedPrimary::start();
+    let client = servers.client();
+    servers.replica().pause()?;
+    let promoted = "*1\r\n*6\r\n+ip\r\n+::1\r\n+port\r\n+1\r\n+flags\r\n+slave,promoted";
+    let leader = &servers.fixture.proxies[0];
+    let flag = leader.always(|request| request.contains("REPLICAS"), reply_with(promoted));
+    let caller = thread::spawn(move || client.job("job").run(|_| Ok::<_, Error>(())));
+    // A hold pings four times a second, and normally lasts for two seconds.
+    eventually("the hold has been prolonged", || {
+        assert!(!caller.is_finished());
+        servers.proxy.count(named("PING")) > 20
+    });
+    flag.remove();
+    join_thread(caller)?;
+    Ok(())
+}
+
+/// The sentinels still name the primary, and will later promote the replica that lacks the commit.
+#[test]
+fn commit_is_not_confirmed_if_the_primary_dies_during_the_hold() -> TestResult {
+    let servers = ProxiedPrimary::start();
+    let guard = servers.client().mutex("job").lock()?;
+    servers.replica().pause()?;
+    let has_probed = Arc::new(AtomicBool::new(false));
+    let is_ping_after_probe = move |request: &Request| {
+        has_probed.fetch_or(is_probe(request), Ordering::SeqCst) && request.name() == "PING"
+    };
+    let death = servers
+        .proxy
+        .always(is_ping_after_probe, Action::DisconnectBeforeRequest);
+    assert_fails(commit(&guard), ErrorKind::Indeterminate);
+    assert!(death.hits() > 0 && guard.check().is_err());
+    Ok(())
+}
+
+/// A change of the address mapping stands in for a failover that is announced only after the probe.
+#[test]
+fn commit_is_held_until_a_failover_would_be_known() {
+    let result = repeat_if_stalled(ms(500), || {
+        let servers = ProxiedPrimary::start();
+        let ports = [servers.proxy.port(), servers.primary().port()];
+        let is_known = Arc::new(AtomicBool::new(false));
+        let mapping = {
+            let is_known = is_known.clone();
+            move |host: &str, _| {
+                let port = ports[usize::from(is_known.load(Ordering::SeqCst))];
+                (host.to_owned(), port)
+            }
+        };
+        let client = client_with_long_timeouts(servers.fixture.builder().address_mapping(mapping));
+        let guard = client.mutex("job").lock().unwrap();
+        servers.replica().pause().unwrap();
+        let has_probed = AtomicBool::new(false);
+        // A `PING` follows each question to the sentinels.
+        let announce = move |request: &Request| {
+            if has_probed.fetch_or(is_probe(request), Ordering::SeqCst) && request.name() == "PING"
+            {
+                is_known.store(true, Ordering::SeqCst);
+            }
+            false
+        };
+        servers.proxy.always(announce, Action::Ignore);
+        commit(&guard)
+    });
+    assert_fails(result, ErrorKind::Indeterminate);
+}
+
+/// The probe's key belongs to whichever caller came first, so its slot can move at any time.
+#[test]
+fn redirect_of_the_probe_does_not_repeat_a_commit() -> TestResult {
+    let cluster = ClusterFixture::start(1, 1);
+    let [primary, replica] = &cluster.nodes[..] else {
+        unreachable!()
+    };
+    let port = primary.proxy.port();
+    let direct = primary.server.port();
+    let mapping = move |host: &str, to| (host.to_owned(), if to == direct { port } else { to });
+    let builder = Client::builder().cluster([primary.proxy.url()]);
+    let client = client_with_long_timeouts(builder.address_mapping(mapping));
+    let guard = client.mutex("{job}").lock()?;
+    replica.server.pause()?;
+    let moved = reply_with(&format!(
+        "-MOVED {} 127.0.0.1:{direct}",
+        cluster.slot("job")
+    ));
+    let redirect = primary.proxy.once(
+        |request: &Request| request.name() == "EVAL" && request.contains("probe"),
+        moved,
+    );
+    let result = guard.transaction::<()>(redis::pipe().incr("{job}:count", 1));
+    assert_eq!(redirect.hits(), 1);
+    assert_eq!(primary.query::<u32>("GET {job}:count"), 1);
+    assert_fails(result, ErrorKind::Indeterminate);
+    Ok(())
+}
+
+#[rstest]
+#[case::unblocked(reply_with("-UNBLOCKED force unblock from blocking operation"))]
+#[case::disconnected(Action::DisconnectBeforeReply)]
+fn only_an_integer_is_a_shortfall(#[case] action: Action) -> TestResult {
+    let servers = ProxiedPrimary::start();
+    let guard = servers.client().mutex("job").lock()?;
+    servers.proxy.once(is_callers_wait, action);
+    assert_fails(commit(&guard), ErrorKind::Indeterminate);
+    Ok(())
+}
+
+/// The holders that an old primary names may never have been told of their grants.
+#[test]
+fn refusal_during_a_shortfall_does_not_block_the_lock_on_the_next_primary() -> TestResult {
+    let servers = ProxiedPrimary::start();
+    let client = servers.client();
+    let other = servers
+        .primary()
+        .client()
+        .semaphore("job", 2)
+        .with_ttl(secs(3600));
+    let _unconfirmed = [other.acquire()?, other.acquire()?];
+    servers.proxy.always(is_callers_wait, reply_with(":0"));
+    let verdict = servers.proxy.always(is_probe, Action::WithholdReply);
+    let semaphore = client.semaphore("job", 2);
+    let waiter = thread::spawn(move || semaphore.acquire().map(drop));
+    let is_attempt = |request: &Request| request.runs("permits/acquire");
+    eventually("the waiter polls", || servers.proxy.count(is_attempt) >= 2);
+    servers.primary().query::<()>("FLUSHALL");
+    eventually("the waiter has tried again", || {
+        servers.primary().query::<u32>("EXISTS {job}:lh:sem:record") == 1
+    });
+    verdict.remove();
+    Ok(join_thread(waiter)?)
+}
+
+#[cfg(target_os = "linux")]
+mod without_threads {
+    use super::*;
+
+    fn fail_to_probe_and_then_wait() -> TestResult {
+        let client = client_with_long_timeouts(builder_from_spec(&child_args()[0]));
+        let mutex = client.mutex("first").with_options(fixed_lease(secs(600)));
+        mutex.lock()?.unlock()?;
+        eventually("there is no prober", || {
+            live_threads(std::process::id(), "leasehold-sync").is_empty()
+        });
+        send_line("ready");
+        recv_line();
+        let error = without_new_threads(|| mutex.try_lock().unwrap_err());
+        assert!(error.to_string().contains("failed to spawn"), "{error}");
+        send_line("failed");
+        recv_line();
+        let _guard = client.mutex("job").lock()?;
+        send_line("locked");
+        recv_line();
+        Ok(())
+    }
+    entry_point!(fail_to_probe_and_then_wait);
+
+    /// A round that stayed undecided would make the client doubt every holder that it sees.
+    #[test]
+    #[ignore = "long level"]
+    fn waiter_protects_a_forgotten_lock_after_the_prober_has_failed_to_start() -> TestResult {
+        // Unlike asking the sentinels, finding a cluster's primary takes no thread.
+        let shard = Shard::start(Cluster);
+        let mutex = bystander(&shard.primary).mutex("job");
+        let _guard = mutex.lock()?;
+        let spec = format!("cluster {}", shard.primary.server.url());
+        let mut child = Child::builder(fail_to_probe_and_then_wait)
+            .arg(spec)
+            .spawn();
+        child.wait_for("ready", TIMEOUT);
+        shard.successor().server.pause()?;
+        let waits = || command_calls(&mut shard.primary.connection(), "wait");
+        let before = waits();
+        child.send_line("lock");
+        child.wait_for("failed", TIMEOUT);
+        assert!(waits() > before, "another thread has failed to start");
+        shard.successor().server.resume()?;
+        shard.wait_for_replication();
+
+        child.send_line("wait");
+        eventually("the child waits", || {
+            mutex.inspect().unwrap().waiter_count == 1
+        });
+        // A waiter polls every second, and a hold lasts for three.
+        thread::sleep(secs(4));
+        shard.primary.query::<()>("FLUSHALL");
+        eventually("the waiter has tried again", || shard.primary.exists("job"));
+        assert_eq!(mutex.inspect()?.state, LockState::Cooldown);
+        Ok(())
+    }
 }

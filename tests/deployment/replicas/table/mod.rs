@@ -15,7 +15,7 @@ use rstest_reuse::{apply, template};
 use test_support::prelude::*;
 
 use self::ways::{WAYS, Way};
-use super::shard::{Discovery, Shard};
+use super::fixtures::shard::{Discovery, Shard};
 
 type Rule = fn(&Arc<Shard>, &Way);
 

@@ -4,7 +4,7 @@ use test_support::prelude::*;
 
 use super::trial::Trial;
 use super::ways::{DATA, Effect, LOCK, Way};
-use crate::deployment::replicas::shard::{Discovery, Shard, bystander, is_wait};
+use crate::deployment::replicas::fixtures::shard::{Discovery, Shard, bystander, is_wait};
 
 const FORWARD: Action = Action::DelayReply(Duration::ZERO);
 

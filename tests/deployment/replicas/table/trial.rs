@@ -7,7 +7,7 @@ use leasehold::Result;
 use test_support::prelude::*;
 
 use super::ways::{Call, Effect, Evidence, Way, commits};
-use crate::deployment::replicas::shard::Shard;
+use crate::deployment::replicas::fixtures::shard::Shard;
 
 pub(super) struct Trial {
     pub(super) client: Client,

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use redis::pipe;
 use test_support::prelude::*;
 
-use crate::deployment::replicas::shard::{LONG_TTL, Shard, bystander};
+use crate::deployment::replicas::fixtures::shard::{LONG_TTL, Shard, bystander};
 
 pub(super) const LOCK: &str = "a";
 /// A fenced read gets this key.

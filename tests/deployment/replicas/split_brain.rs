@@ -9,6 +9,7 @@ use crate::deployment::helpers::*;
 
 /// Outlasts the client's cache of the primary's address.
 const CACHE_EXPIRY: Duration = ms(600);
+
 /// A reply that takes this long is suspect.
 const STALL: Duration = secs(3);
 

@@ -1,22 +1,153 @@
-//! A client keeps waiting for a replica that is slow or has recovered, and forgets a removed one.
+//! A replica that fails costs one short pause, and no error. A client keeps waiting for one that is
+//! slow or has recovered, and forgets one that has been removed.
 
-use leasehold::MutexGuard;
+use std::assert_matches;
+
 use parking_lot::Mutex;
 use redis::pipe;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use super::shard::Discovery::{self, Cluster, OneAddress, Sentinel};
-use super::shard::{Shard, is_wait};
+use super::fixtures::proxied_primary::{ProxiedPrimary, is_callers_wait, is_probe};
+use super::fixtures::shard::Discovery::{self, Cluster, OneAddress, Sentinel};
+use super::fixtures::shard::{Shard, awaits_replica, is_wait};
+use crate::deployment::helpers::*;
 
-/// Commits while the link to a replica lags, and returns whether that has the commit at once.
-pub(super) fn awaits_replica(shard: &Shard, index: usize, guard: &MutexGuard) -> bool {
-    shard.links[index].set_lag(ms(200));
-    let key = uuid::Uuid::new_v4().to_string();
-    guard.transaction::<()>(pipe().set(&key, 1)).unwrap();
-    let has_commit = shard.replicas[index].exists(&key);
-    shard.links[index].set_lag(Duration::ZERO);
-    has_commit
+const MAX_PAUSE: Duration = secs(4);
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    Freeze,
+    SlowDown,
+    Resynchronize,
+}
+
+struct Deployment {
+    servers: StockSentinels,
+    link: Forwarder,
+}
+
+impl Deployment {
+    fn start() -> Self {
+        let primary = Server::start().unwrap();
+        let link = Forwarder::with_lag(&primary, Duration::from_micros(1));
+        let servers = StockSentinels::replicating(primary, &[link.port()]);
+        Self { servers, link }
+    }
+
+    fn apply(&self, fault: Fault) {
+        let replica = &self.servers.servers[1];
+        match fault {
+            Fault::Kill => replica.kill().unwrap(),
+            Fault::Freeze => replica.pause().unwrap(),
+            Fault::SlowDown => self.link.set_lag(secs(3)),
+            Fault::Resynchronize => {
+                // The replica forgets its place in the stream, so it needs a new snapshot.
+                let mut commands = redis::pipe();
+                commands.cmd("REPLICAOF").arg(&["NO", "ONE"]);
+                commands
+                    .cmd("REPLICAOF")
+                    .arg("127.0.0.1")
+                    .arg(self.link.port());
+                commands.exec(&mut replica.connection()).unwrap();
+            }
+        }
+    }
+}
+
+/// Locks and unlocks for `duration`. Returns the rate, and the calls that took over half a second.
+fn measure(client: &Client, duration: Duration) -> (f64, Vec<Duration>) {
+    let mutex = client.mutex("job");
+    let start = Instant::now();
+    let mut calls = 0;
+    let mut pauses = Vec::new();
+    while start.elapsed() < duration {
+        let (elapsed, result) = timed(|| mutex.lock()?.unlock());
+        result.unwrap();
+        calls += 1;
+        pauses.extend((elapsed > ms(500)).then_some(elapsed));
+    }
+    (f64::from(calls) / start.elapsed().as_secs_f64(), pauses)
+}
+
+#[rstest]
+#[ignore = "needs a quiet machine"]
+fn serial_client_pauses_once_and_regains_its_rate(
+    #[values(Fault::Kill, Fault::Freeze, Fault::SlowDown, Fault::Resynchronize)] fault: Fault,
+) {
+    let deployment = Deployment::start();
+    let client = deployment.servers.builder().build().unwrap();
+    let (before, _) = measure(&client, secs(4));
+    deployment.apply(fault);
+    let (_, pauses) = measure(&client, secs(8));
+    let (after, later_pauses) = measure(&client, secs(4));
+    println!(
+        "{fault:?}: pauses {pauses:?}, then {:.2} of the rate",
+        after / before
+    );
+    assert_matches!(pauses[..], [pause] if pause <= MAX_PAUSE);
+    assert!(later_pauses.is_empty() && after >= 0.9 * before);
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn serial_flapping_replica_causes_two_pauses_a_minute() {
+    let servers = StockSentinels::start(1);
+    let client = servers.builder().build().unwrap();
+    let replica = &servers.servers[1];
+    let mut pauses = Vec::new();
+    for _ in 0..7 {
+        pauses.extend(measure(&client, secs(3)).1);
+        replica.pause().unwrap();
+        pauses.extend(measure(&client, secs(5)).1);
+        replica.resume().unwrap();
+    }
+    println!("pauses {pauses:?}");
+    assert_eq!(pauses.len(), 2);
+    assert!(pauses.iter().all(|&pause| pause <= MAX_PAUSE));
+}
+
+#[test]
+#[ignore = "long level"]
+fn client_that_is_only_refused_stops_waiting_too() -> TestResult {
+    let servers = ProxiedPrimary::start();
+    let client = servers.client();
+    set_foreign_lock(&mut servers.primary().connection(), "job", secs(3600));
+    // The server may know that a refusal has written nothing, and then does not wait anyway.
+    servers.proxy.always(is_callers_wait, reply_with(":0"));
+    servers.replica().kill()?;
+    eventually("a refusal comes without a WAIT", || {
+        let before = servers.waits();
+        assert_fails(probe(&client, "job"), ErrorKind::WouldBlock);
+        servers.waits() == before
+    });
+    Ok(())
+}
+
+/// A second replica stays away, because the probe for it shows that the first has been noticed.
+#[test]
+#[ignore = "long level"]
+fn replica_is_expected_again_once_it_has_caught_up() -> TestResult {
+    let servers = ProxiedPrimary::start();
+    let spare = servers.fixture.add_spare_replica();
+    let client = servers.client();
+    spare.pause()?;
+    servers.replica().pause()?;
+    probe(&client, "job")?;
+    servers.proxy.reset_counts();
+    probe(&client, "job")?;
+    let waits = |request: &Request| request.name() == "WAIT" && !is_probe(request);
+    assert_eq!(servers.proxy.count(waits), 0);
+
+    servers.replica().resume()?;
+    let wants_two = |request: &Request| is_probe(request) && request.args[1] == b"2";
+    eventually("the idle client notices", || {
+        servers.proxy.count(wants_two) > 0
+    });
+    let _guard = client.mutex("job").lock()?;
+    assert_eq!(servers.waits(), 1);
+    Ok(())
 }
 
 #[rstest]
@@ -160,64 +291,4 @@ fn serial_idle_client_stops_probing_for_a_removed_replica() {
             shard.count(|_| true) == 0
         });
     });
-}
-
-#[cfg(target_os = "linux")]
-mod without_threads {
-    use super::*;
-    use crate::deployment::replicas::shard::bystander;
-
-    fn fail_to_probe_and_then_wait() -> TestResult {
-        let client = client_with_long_timeouts(builder_from_spec(&child_args()[0]));
-        let mutex = client.mutex("first").with_options(fixed_lease(secs(600)));
-        mutex.lock()?.unlock()?;
-        eventually("there is no prober", || {
-            live_threads(std::process::id(), "leasehold-sync").is_empty()
-        });
-        send_line("ready");
-        recv_line();
-        let error = without_new_threads(|| mutex.try_lock().unwrap_err());
-        assert!(error.to_string().contains("failed to spawn"), "{error}");
-        send_line("failed");
-        recv_line();
-        let _guard = client.mutex("job").lock()?;
-        send_line("locked");
-        recv_line();
-        Ok(())
-    }
-    entry_point!(fail_to_probe_and_then_wait);
-
-    /// A round that stayed undecided would make the client doubt every holder that it sees.
-    #[test]
-    #[ignore = "long level"]
-    fn waiter_protects_a_forgotten_lock_after_the_prober_has_failed_to_start() -> TestResult {
-        // Unlike asking the sentinels, finding a cluster's primary takes no thread.
-        let shard = Shard::start(Cluster);
-        let mutex = bystander(&shard.primary).mutex("job");
-        let _guard = mutex.lock()?;
-        let spec = format!("cluster {}", shard.primary.server.url());
-        let mut child = Child::builder(fail_to_probe_and_then_wait)
-            .arg(spec)
-            .spawn();
-        child.wait_for("ready", TIMEOUT);
-        shard.successor().server.pause()?;
-        let waits = || command_calls(&mut shard.primary.connection(), "wait");
-        let before = waits();
-        child.send_line("lock");
-        child.wait_for("failed", TIMEOUT);
-        assert!(waits() > before, "another thread has failed to start");
-        shard.successor().server.resume()?;
-        shard.wait_for_replication();
-
-        child.send_line("wait");
-        eventually("the child waits", || {
-            mutex.inspect().unwrap().waiter_count == 1
-        });
-        // A waiter polls every second, and a hold lasts for three.
-        thread::sleep(secs(4));
-        shard.primary.query::<()>("FLUSHALL");
-        eventually("the waiter has tried again", || shard.primary.exists("job"));
-        assert_eq!(mutex.inspect()?.state, LockState::Cooldown);
-        Ok(())
-    }
 }

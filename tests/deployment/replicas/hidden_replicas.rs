@@ -4,8 +4,7 @@ use leasehold::inspect::Severity;
 use rstest::rstest;
 use test_support::prelude::*;
 
-use super::recovery::awaits_replica;
-use super::shard::{Shard, is_wait};
+use super::fixtures::shard::{Shard, awaits_replica, is_wait};
 use crate::deployment::helpers::assert_contains;
 
 #[rstest]

@@ -1,12 +1,13 @@
-//! Replica acknowledgment (`min_replicas`), and clients that are connected to a replica.
+//! With `min_replicas`, a write that too few replicas have acknowledged fails.
 
 use leasehold::testing::entries;
 use rstest::rstest;
 use test_support::prelude::*;
 
+use super::fixtures::proxied_primary::ProxiedPrimary;
 use crate::deployment::helpers::*;
 
-fn start() -> (Replicated, Client) {
+pub(super) fn start() -> (Replicated, Client) {
     let servers = Replicated::start();
     let client = servers.builder().pool_size(16).build().unwrap();
     (servers, client)
@@ -141,18 +142,6 @@ fn unacknowledged_handoff_is_rolled_back() -> TestResult {
 }
 
 #[test]
-fn demotion_between_an_acquire_and_its_wait_is_retryable() -> TestResult {
-    let (servers, client) = start();
-    let error = try_query::<()>(&mut connect(&servers.replica.url()), "WAIT 1 1").unwrap_err();
-    let rejection = reply_with(&format!("-ERR {}", error.detail().unwrap()));
-    let demoted = servers.proxy().always(named("WAIT"), rejection);
-    let error = client.mutex("job").try_lock().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    demoted.remove();
-    Ok(client.mutex("job").try_lock_for(TIMEOUT)?.unlock()?)
-}
-
-#[test]
 #[ignore = "long level"]
 fn blocking_acquire_retries_until_the_replica_returns() -> TestResult {
     let (servers, client) = start();
@@ -164,23 +153,6 @@ fn blocking_acquire_retries_until_the_replica_returns() -> TestResult {
     assert!(!waiters.iter().any(|waiter| waiter.is_finished()));
     servers.replica.resume()?;
     Ok(waiters.into_iter().try_for_each(join_thread)?)
-}
-
-#[test]
-fn acquire_continues_after_a_demotion_during_wait() -> TestResult {
-    try_each([LockType::Mutex, LockType::Write], |kind| {
-        let servers = Replicated::start();
-        let lock = kind.of(&client_with_long_timeouts(servers.builder()), "job");
-        servers.replica.pause()?;
-        let wait = AcquireMethod::With(Wait::for_duration(secs(30)));
-        let waiter = thread::spawn(move || lock.acquire(wait).map(drop));
-        let clients = || servers.node.query::<String>("INFO clients");
-        eventually("WAIT blocks", || clients().contains("blocked_clients:1"));
-        servers.node.query::<()>("REPLICAOF 127.0.0.1 1");
-        servers.node.query::<()>("REPLICAOF NO ONE");
-        servers.replica.resume()?;
-        Ok(join_thread(waiter)?)
-    })
 }
 
 #[test]
@@ -297,35 +269,21 @@ fn denied_wait_command_is_unsupported() {
     }
 }
 
-/// See <https://github.com/alturkovic/distributed-lock/issues/37>.
-#[test]
-fn replica_is_read_only_until_promoted() -> TestResult {
-    let (servers, primary) = start();
-    let replica = servers.replica.client();
-    assert_fails(probe(&replica, "job"), ErrorKind::Unavailable);
-    let guard = primary.mutex("held").lock()?;
-    let info = replica.mutex("held").inspect()?;
-    assert_eq!(info.fencing_token, Some(guard.fencing_token()));
-    let waiter = thread::spawn(move || replica.mutex("job").lock()?.unlock());
-    servers.replica.query::<()>("REPLICAOF NO ONE");
-    Ok(join_thread(waiter)?)
-}
-
-#[test]
-fn locks_survive_a_temporary_demotion() -> TestResult {
-    try_each(["yes", "no"], |stale_reads| {
-        let node = ProxiedServer::with_args(["--replica-serve-stale-data", stale_reads]);
-        let client = node.client_with_ttl(secs(15));
-        let renewed = client.mutex("renewed").lock()?;
-        let released = client.mutex("released").lock()?;
-        // The server keeps its data, because its new primary is unreachable.
-        node.query::<()>("REPLICAOF 127.0.0.1 1");
-        assert_unconfirmed(&client, || released.unlock());
-        eventually("a renewal fails", || client.metrics().renewal_failures > 0);
-        node.query::<()>("REPLICAOF NO ONE");
-        wait_for_renewals(&client, 1);
-        let next = client.mutex("released").try_lock_for(TIMEOUT)?;
-        assert_eq!(*next.predecessor(), Predecessor::Clean);
-        Ok(renewed.unlock()?)
-    })
+#[rstest]
+#[ignore = "long level"]
+#[case::enough(1, None)]
+#[ignore = "long level"]
+#[case::too_few(2, Some(ErrorKind::Replication))]
+fn minimum_decides_whether_a_shortfall_fails(
+    #[case] minimum: u32,
+    #[case] error: Option<ErrorKind>,
+) -> TestResult {
+    let servers = ProxiedPrimary::start();
+    let spare = servers.fixture.add_spare_replica();
+    wait_for_replicas(servers.primary(), 2);
+    let client = servers.builder().min_replicas(minimum).build()?;
+    spare.kill()?;
+    let result = client.mutex("job").try_lock_for(secs(8));
+    assert_eq!(result.err().map(|error| error.kind()), error);
+    Ok(())
 }
