@@ -4,6 +4,7 @@ use test_support::prelude::*;
 
 use super::trial::Trial;
 use super::ways::{DATA, Effect, LOCK, Way};
+use crate::deployment::replicas::fixtures::proxied_primary::is_probe;
 use crate::deployment::replicas::fixtures::shard::{Discovery, Shard, bystander, is_wait};
 
 const FORWARD: Action = Action::DelayReply(Duration::ZERO);
@@ -42,6 +43,18 @@ pub(super) fn busy_replica_delays_a_call_no_longer_than_it_stalls(shard: &Arc<Sh
     replica.resume().unwrap();
     let outcome = roughly_within(Duration::ZERO, || trial.finish());
     outcome.assert_stored_on(&shard.primary);
+}
+
+/// Without `min_replicas`, the call would return after a hold of three seconds.
+pub(super) fn required_replica_is_never_left_behind(shard: &Arc<Shard>, way: &Way) {
+    let mut trial = Trial::begin(shard, way, shard.builder().min_replicas(1), FORWARD);
+    let replica = &shard.successor().server;
+    replica.pause().unwrap();
+    trial.send();
+    thread::sleep(secs(4));
+    assert!(way.effect == Effect::Read || !trial.has_returned());
+    replica.resume().unwrap();
+    trial.finish().assert_stored_on(&shard.primary);
 }
 
 pub(super) fn dead_replica_fails_no_call(shard: &Arc<Shard>, way: &Way) {
@@ -158,6 +171,35 @@ pub(super) fn death_voids_what_the_replica_lacks(shard: &Arc<Shard>, way: &Way) 
     shard.links[0].cut();
     trial.send();
     shard.primary.server.kill().unwrap();
+    assert_void_after_a_late_failover(shard, trial);
+}
+
+/// The primary answers the probe, and dies while the client waits for news of a failover.
+pub(super) fn death_during_the_hold_voids_the_reply(shard: &Arc<Shard>, way: &Way) {
+    if way.effect == Effect::Read {
+        // A read is not held.
+        return;
+    }
+    let mut trial = Trial::begin(shard, way, shard.builder(), FORWARD);
+    let server = shard.primary.server.clone();
+    let has_probed = AtomicBool::new(false);
+    let kill = move |request: &Request| {
+        has_probed.fetch_or(is_probe(request), Ordering::SeqCst)
+            && request.name() == "PING"
+            && server.kill().is_ok()
+    };
+    let death = shard
+        .primary
+        .proxy
+        .once(kill, Action::DisconnectBeforeRequest);
+    shard.links[0].cut();
+    trial.send();
+    assert!(death.wait_hit(TIMEOUT));
+    assert_void_after_a_late_failover(shard, trial);
+}
+
+/// Replaces a primary that has just died, but only once a hold would have ended.
+fn assert_void_after_a_late_failover(shard: &Shard, trial: Trial) {
     let killed_at = Instant::now();
     eventually("a hold would have ended", || {
         trial.has_returned() || killed_at.elapsed() > secs(4)
