@@ -112,18 +112,3 @@ fn promoted_replica_counts_in_addition_to_the_connected_ones() {
     });
     assert_eq!(error, Some(ErrorKind::Cancelled));
 }
-
-#[test]
-#[ignore = "long level"]
-fn client_with_one_address_notices_a_new_replica() -> TestResult {
-    let redis = ProxiedServer::with_args(["--repl-diskless-sync-delay", "0"]);
-    let mutex = client_with_long_timeouts(redis.builder()).mutex("job");
-    mutex.lock()?.unlock()?;
-    let port = redis.server.port().to_string();
-    let _replica = Server::start_with(["--replicaof", "127.0.0.1", &port])?;
-    eventually("the client waits for the replica", || {
-        drop(mutex.lock().unwrap());
-        redis.proxy.count(is_wait) > 0
-    });
-    Ok(())
-}

@@ -98,7 +98,7 @@ fn replica_that_has_just_attached_to_a_quiet_primary_is_awaited(
 #[rstest]
 #[ignore = "long level"]
 fn running_client_notices_each_new_replica(
-    #[values(Info::Hidden, Info::Placeholder, Info::Denied)] info: Info,
+    #[values(Info::Listed, Info::Hidden, Info::Placeholder, Info::Denied)] info: Info,
 ) -> TestResult {
     let redis = ProxiedServer::with_args(["--repl-diskless-sync-delay", "0"]);
     redis.proxy.show(info);

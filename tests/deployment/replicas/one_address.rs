@@ -126,15 +126,6 @@ fn assert_next_renewal_follows(shard: &Shard, guard: &MutexGuard) {
     guard.check().unwrap();
 }
 
-#[test]
-#[ignore = "long level"]
-fn holder_follows_at_its_next_renewal() -> TestResult {
-    let shard = Shard::start(OneAddress);
-    let guard = shard.client().mutex("job").with_ttl(TTL).lock()?;
-    assert_next_renewal_follows(&shard, &guard);
-    Ok(())
-}
-
 /// What a client has learned about a server expires after five minutes.
 #[test]
 #[ignore = "long level"]
@@ -155,7 +146,7 @@ fn holder_still_follows_after_five_minutes() -> TestResult {
 
 #[test]
 #[ignore = "long level"]
-fn holder_follows_a_second_switch() -> TestResult {
+fn holder_follows_each_switch_at_its_next_renewal() -> TestResult {
     let shard = Shard::start(OneAddress);
     let guard = shard.client().mutex("job").with_ttl(TTL).lock()?;
     assert_next_renewal_follows(&shard, &guard);
