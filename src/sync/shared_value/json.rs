@@ -102,7 +102,8 @@ fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
     serde_json::from_slice(json).map_err(|error| {
         let line = error.line();
         let column = error.column();
-        let hint = "give a new field #[serde(default)], and a renamed one #[serde(rename)] with its \
+        let hint = "compare the stored JSON with the type, and correct a wrong value with SET; give \
+                    a new field #[serde(default)], and a renamed one #[serde(rename)] with its \
                     stored name instead of an alias; add any new variant to its enum; only if the \
                     data is corrupt, discard it with set() or remove()";
         invalid_data::<T>("the stored JSON does not parse as")

@@ -60,12 +60,14 @@ const NO_KEY: i64 = -2;
 ///
 /// # Other writers
 ///
-/// An operator or another program may write the key without the lock, for example to restock with
-/// `INCRBY`. An update that has read the old value then writes nothing, and fails with
-/// [`ErrorKind::Changed`]. [Repeat it](Self::update#examples), and it sees the new one.
+/// An operator or another program may write the key without the lock, for example to restock an
+/// integer with `INCRBY`, as long as that leaves JSON that parses as `T`. An update that has read the
+/// old value then writes nothing, and fails with [`ErrorKind::Changed`]. Repeat it, as the example of
+/// [`update`](Self::update) does, and it sees the new one.
 ///
 /// If a value with a TTL is deleted, that looks like its expiry. The update then returns `Ok`, and
-/// the value stays deleted, unless [`with_expiry`](Self::with_expiry) says otherwise.
+/// the value stays deleted. With [`with_expiry`](Self::with_expiry), it fails with `Changed` instead,
+/// unless the value was about to expire.
 ///
 /// # Changing the type
 ///
@@ -78,7 +80,7 @@ const NO_KEY: i64 = -2;
 /// |---|---|
 /// | Add a field | Give it `#[serde(default)]`. The old version cannot update a value that has a new nested field or variant, so deploy those before you write them. `skip_serializing_if` holds a field back until then. |
 /// | Rename a field | Keep its stored name with `#[serde(rename)]`. With an `alias`, the old version can store both names, which the new one cannot read. |
-/// | Remove a field | Give it `#[serde(default)]` in every version, and then `#[serde(skip_serializing)]`. Delete it once the value has been rewritten. |
+/// | Remove a field | Give it `#[serde(default)]` in every version, and then `#[serde(skip_serializing)]`. Delete it once every process skips it, and an update has since changed every value. |
 ///
 /// In some places, Serde does not report what it ignores, so an update drops unknown data there:
 ///
