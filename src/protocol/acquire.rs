@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value};
 
+use super::entry::millis;
 use super::keys::Keys;
 use super::lua::Script;
 use super::record::{Identity, Mode, Owner};
 use super::reply::{AcquireReply, Busy, Sighting};
-use super::script::{adding, millis};
+use super::script::adding;
 use crate::error::Result;
 use crate::transport::{Command, Invocation, KeyGroup, Lane, Policy, Scope, Source};
 

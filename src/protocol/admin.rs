@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::acquire::QUARANTINE_KEY;
+use super::entry::millis;
 use super::keys::Keys;
 use super::lua;
 use super::record::Owner;
 use super::reply::{Ownership, Snapshot};
-use super::script::{by_kind, millis};
+use super::script::by_kind;
 use crate::fencing::FencingToken;
 use crate::transport::{Command, Invocation, KeyGroup};
 

@@ -7,6 +7,7 @@
 
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use redis::{FromRedisValue, ParsingError, Value};
 
@@ -45,6 +46,12 @@ pub(super) fn escape(text: &str) -> String {
     text.replace('%', "%25").replace(' ', "%20")
 }
 
+/// Encodes a duration, in an entry or as an argument. It rounds up, so that a lease is never shorter
+/// on the server than the client believes.
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
 /// Prepares text for storage and display: replaces control characters with spaces, and truncates
 /// the result to `max_len` bytes.
 pub(crate) fn printable(text: &str, max_len: usize) -> String {
@@ -68,5 +75,11 @@ mod tests {
         let entry = Entry("old_pid=1 pids=2 flag note=pid=3 pid=4".into());
         assert_eq!(entry.number("pid"), Some(4));
         assert_eq!(entry.get("flag"), None);
+    }
+
+    #[test]
+    fn durations_round_up() {
+        assert_eq!(millis(Duration::from_micros(50_001)), 51);
+        assert_eq!(millis(Duration::from_millis(50)), 50);
     }
 }

@@ -9,13 +9,12 @@ use std::time::Duration;
 use redis::{FromRedisValue, ParsingError, Value, from_redis_value};
 
 use super::acquire::{Acquire, AcquireSpec};
-use super::entry::{Entry, printable};
+use super::entry::{Entry, millis, printable};
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Mode, Owner};
 use super::release::Occurrence;
 use super::reply::{Busy, split_status};
-use super::script::millis;
 use crate::error::{Error, ErrorKind, Remedy, Result};
 use crate::fencing::FencingToken;
 use crate::transport::{Command, Invocation, KeyGroup, Policy, Scope};

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use redis::{RedisWrite, ToRedisArgs};
 
+use super::entry::millis;
 use super::keys::Keys;
 use super::lua;
 use super::record::{Holder, Owner};
 use super::reply::Ownership;
-use super::script::{by_kind, millis, removing};
+use super::script::{by_kind, removing};
 use crate::fencing::FencingToken;
 use crate::transport::{Command, Invocation, KeyGroup, Lane, Policy, PrimaryCheck, Scope};
 use crate::util::signal::Signal;

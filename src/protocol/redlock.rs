@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use super::acquire::{Acquire, AcquireSpec, NoReply, QUARANTINE_KEY, WakeKey};
 use super::admin::ForceUnlock;
+use super::entry::millis;
 use super::keys::Keys;
 use super::lua::{self, Script};
 use super::record::{Holder, Owner};
 use super::release::Cleanup;
 use super::reply::{AcquireReply, Ownership};
-use super::script::{adding, millis, removing};
+use super::script::{adding, removing};
 use crate::fencing::FencingToken;
 use crate::transport::{Command, Invocation, KeyGroup, Policy};
 

@@ -4,13 +4,13 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::entry::escape;
+use super::entry::{escape, millis};
 use super::keys::{Keys, LockKind};
 use super::lease::Testimony;
 use super::lua::{self, Script};
 use super::record::{Crash, Holder, Owner};
 use super::reply::Ownership;
-use super::script::{millis, removing};
+use super::script::removing;
 use crate::fencing::FencingToken;
 use crate::transport::{Command, Invocation, KeyGroup, Policy, PrimaryCheck, Scope};
 

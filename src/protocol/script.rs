@@ -1,7 +1,5 @@
 //! What the commands share: how they call their scripts, and how those are delivered.
 
-use std::time::Duration;
-
 use super::keys::Keys;
 use super::lua::Script;
 use super::record::Owner;
@@ -55,14 +53,8 @@ pub(super) fn removing(owner: Owner, is_blind: bool) -> Policy {
     }
 }
 
-/// Rounds up, so that a lease is never shorter on the server than the client believes.
-pub(super) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::protocol::lua;
     use std::collections::BTreeSet;
     use std::fs;
@@ -127,11 +119,5 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    fn durations_round_up() {
-        assert_eq!(millis(Duration::from_micros(50_001)), 51);
-        assert_eq!(millis(Duration::from_millis(50)), 50);
     }
 }

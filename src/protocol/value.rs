@@ -9,11 +9,11 @@ use std::time::Duration;
 use redis::{FromRedisValue, ParsingError, Pipeline, Value};
 
 use super::acquire::{Acquire, AcquireSpec, NoReply, WakeKey};
+use super::entry::millis;
 use super::keys::Keys;
 use super::lua;
 use super::record::{Mode, Owner};
 use super::reply::{is_mutex_value, split_status, word};
-use super::script::millis;
 use super::transaction::Expected;
 use crate::error::{Error, ErrorKind, Result};
 use crate::transport::{Command, Invocation, KeyGroup, Policy, Scope};

@@ -51,7 +51,6 @@ mod error_reply;
 mod failure;
 mod invocation;
 mod node;
-mod pipeline;
 mod primary;
 
 pub(crate) use budget::{Budget, Timeouts};
@@ -61,7 +60,7 @@ pub use connection::{ConnectionManager, Credentials, ManagedConnection};
 pub(crate) use failure::{Cause, Failure};
 pub(crate) use invocation::Invocation;
 pub(crate) use node::{
-    BlockingConnection, Commit, Hold, Node, Outlook, ReplicaTiming, RoundTrips, Subscriber,
+    BlockingConnection, Commit, Hold, Node, Outlook, PendingReply, Pipeline, ReplicaTiming,
+    RoundTrips, Subscriber,
 };
-pub(crate) use pipeline::{PendingReply, Pipeline};
 pub(crate) use primary::{Primaries, Progress};

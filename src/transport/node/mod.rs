@@ -38,10 +38,12 @@ mod listener;
 mod multiplexer;
 mod optional;
 mod overflow;
+mod pipeline;
 mod pool;
 mod preparation;
 mod primacy;
 mod replica_wait;
+mod replica_warnings;
 mod replicas;
 mod request;
 mod routing;
@@ -61,7 +63,8 @@ pub(super) use self::direct::send_all;
 pub(super) use self::get::Get;
 pub(crate) use self::hold::{Hold, Outlook};
 pub(crate) use self::listener::Subscriber;
-pub(super) use self::multiplexer::{InFlight, Outbox};
+pub(super) use self::multiplexer::InFlight;
+pub(crate) use self::pipeline::{PendingReply, Pipeline};
 pub(super) use self::replicas::Announcement;
 pub(crate) use self::replicas::ReplicaTiming;
 pub(super) use self::routing::Addressing;
@@ -78,7 +81,6 @@ use super::budget::{Budget, Timeouts};
 use super::config::Config;
 use super::connection::{Connection, ConnectionManager, Endpoint, parse_voters};
 use super::failure::Failure;
-use super::pipeline::{PendingReply, Pipeline};
 use crate::error::{Error, Result};
 use crate::transport::Scope;
 use crate::transport::command::{Command, KeyGroup};
@@ -183,7 +185,7 @@ impl Node {
         budget: Budget,
         pipeline: &mut Pipeline,
     ) -> PendingReply<'_, C::Reply> {
-        let in_flight = self.enqueue(&command, budget, &mut pipeline.outbox);
+        let in_flight = self.enqueue(&command, budget, pipeline);
         Box::new(move |budget| {
             let reply = in_flight?.wait(&self.endpoint, budget)?;
             reply.confirm(&command, &self.replicas, &budget)

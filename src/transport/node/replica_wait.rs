@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use redis::Value;
 
 use super::primacy::Primacy;
-use super::replicas::Warnings;
+use super::replica_warnings::Warnings;
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::transport::connection::Capability;
 use crate::transport::failure::{Cause, Failure};

@@ -2,6 +2,7 @@
 
 use super::confirmation::Reply;
 use super::multiplexer::{InFlight, Multiplexer, Outbox};
+use super::pipeline::Pipeline;
 use super::pool::{Pool, Pooled};
 use super::{Node, script};
 use crate::transport::budget::Budget;
@@ -66,16 +67,16 @@ impl Node {
         in_flight.wait(&self.endpoint, budget)
     }
 
-    /// Adds `command` to `outbox`.
+    /// Adds `command` to `pipeline`.
     pub(in crate::transport) fn enqueue<C: Command>(
         &self,
         command: &C,
         budget: Budget,
-        outbox: &mut Outbox,
+        pipeline: &mut Pipeline,
     ) -> Result<InFlight<C::Reply>, Failure> {
         let budget = self.survey_for(command, true, budget)?;
         let multiplexer = self.multiplexer_for(command, true);
-        Ok(multiplexer.begin(command.clone(), budget, outbox))
+        Ok(multiplexer.begin(command.clone(), budget, &mut pipeline.outbox))
     }
 
     /// Brings the number of replicas up to date if `command` needs it, and returns its budget.

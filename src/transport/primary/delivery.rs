@@ -9,8 +9,7 @@ use crate::error::Delivery;
 use crate::transport::budget::Budget;
 use crate::transport::command::Command;
 use crate::transport::failure::{Cause, Failure};
-use crate::transport::node::{Hold, InFlight, resolve_retry};
-use crate::transport::pipeline::Pipeline;
+use crate::transport::node::{Hold, InFlight, Pipeline, resolve_retry};
 
 /// How far a command has come.
 pub(crate) enum Progress<'a, R> {
@@ -46,7 +45,7 @@ impl Primaries {
         let routing = Routing::of(command, pipeline.began_at.elapsed());
         match self.route(command.keys().routing_key(), routing, budget) {
             Ok(route) => {
-                let begun = route.node().enqueue(command, budget, &mut pipeline.outbox);
+                let begun = route.node().enqueue(command, budget, pipeline);
                 pipeline.failure = begun.as_ref().err().cloned();
                 Progress::Routed(route, begun)
             }

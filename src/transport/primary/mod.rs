@@ -25,8 +25,7 @@ use super::config::Config;
 use super::failure::Failure;
 #[cfg(feature = "serde")]
 use super::node::Get;
-use super::node::{Commit, Hold, Node, RoundTrips};
-use super::pipeline::{PendingReply, Pipeline};
+use super::node::{Commit, Hold, Node, PendingReply, Pipeline, RoundTrips};
 use crate::error::Result;
 use crate::util::slot::slot_of;
 

@@ -15,7 +15,7 @@ const SLOW_REPLICA_WAITS: u32 = 10;
 /// How often a long wait is reported at most.
 const LONG_WAIT_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(in crate::transport::node) struct Warnings {
+pub(super) struct Warnings {
     endpoint: Arc<Endpoint>,
     reporter: Reporter,
     reported: Mutex<Reported>,
@@ -62,7 +62,7 @@ impl Warnings {
     }
 
     /// Notes that every replica has acknowledged a write after `delay`.
-    pub(in crate::transport::node) fn acknowledged(&self, delay: Duration) {
+    pub(super) fn acknowledged(&self, delay: Duration) {
         if self.reported.lock().finds_replica_slow(delay) {
             self.reporter.warn_about_replicas(format!(
                 "a slow replica of {} adds {delay:.0?} to every acquire and commit; repair it or \
@@ -73,7 +73,7 @@ impl Warnings {
     }
 
     /// Notes that a write has waited this long for a replica so far.
-    pub(in crate::transport::node) fn waited(&self, wait: Duration) {
+    pub(super) fn waited(&self, wait: Duration) {
         if self.reported.lock().admits_long_wait(wait, Instant::now()) {
             self.reporter.warn_about_replicas(format!(
                 "waited a second or more for a replica of {}, which may be busy, down or in a \

@@ -6,9 +6,9 @@
 
 use std::time::Instant;
 
-use super::budget::Budget;
-use super::failure::Failure;
-use super::node::Outbox;
+use super::multiplexer::Outbox;
+use crate::transport::budget::Budget;
+use crate::transport::failure::Failure;
 
 /// A request that has been begun. Calling it waits for the reply, within the given budget.
 pub(crate) type PendingReply<'a, R> = Box<dyn FnOnce(Budget) -> Result<R, Failure> + 'a>;
@@ -17,12 +17,12 @@ pub(crate) type PendingReply<'a, R> = Box<dyn FnOnce(Budget) -> Result<R, Failur
 /// of their replies before that.
 pub(crate) struct Pipeline {
     pub(super) outbox: Outbox,
-    pub(super) began_at: Instant,
+    pub(in crate::transport) began_at: Instant,
     /// Whether there is only one. It is then faster to send it from the caller's thread.
-    pub(super) is_single: bool,
+    pub(in crate::transport) is_single: bool,
     /// Why a request could not be sent. The later ones fail too, so that an outage costs only one
     /// search for the primary.
-    pub(super) failure: Option<Failure>,
+    pub(in crate::transport) failure: Option<Failure>,
 }
 
 impl Pipeline {
