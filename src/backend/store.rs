@@ -70,9 +70,6 @@ pub(crate) trait LockStore: CleanupTarget {
     /// Returns the nodes that last stored `keys`.
     fn cached_nodes(&self, keys: &Keys) -> Vec<Arc<Node>>;
 
-    /// Whether a blocked claim for `keys` is likely to save time. See `transport/node/blocking.rs`.
-    fn favors_blocking(&self, keys: &Keys) -> bool;
-
     /// Whether a release to the server of `keys` has just timed out, and no reply has arrived
     /// since.
     fn is_unresponsive(&self, keys: &Keys, now: Instant) -> bool;

@@ -24,7 +24,9 @@ pub(crate) trait AcquireSpec: Clone + Send + 'static {
     /// What such a reply means for the caller, unless it is an error.
     type Done;
 
-    fn mode(&self) -> Mode;
+    fn mode(&self) -> Mode {
+        Mode::Exclusive
+    }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation;
 

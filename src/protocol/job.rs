@@ -12,7 +12,7 @@ use super::acquire::{Acquire, AcquireSpec};
 use super::entry::{Entry, millis, printable};
 use super::keys::Keys;
 use super::lua;
-use super::record::{Holder, Mode, Owner};
+use super::record::{Holder, Owner};
 use super::release::Occurrence;
 use super::reply::{Busy, split_status};
 use crate::error::{Error, ErrorKind, Remedy, Result};
@@ -111,10 +111,6 @@ impl AcquireSpec for RunSpec {
     type Reply = RunReply;
     /// The caller skips the job, or asks again with another request.
     type Done = ControlFlow<Skip, RunSpec>;
-
-    fn mode(&self) -> Mode {
-        Mode::Exclusive
-    }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
         let run = &acquire.spec;

@@ -106,36 +106,31 @@ impl Keys {
             Some(_) => [&full, ":lh:t"].concat(),
             None => ["{", &full, "}:lh"].concat(),
         };
-        let (lock, base, record) = match kind {
+        let stems = match kind {
             LockKind::Mutex | LockKind::MutexSet => (full, base.clone(), base),
             LockKind::RwLock => suffixed(&base, "rw"),
             LockKind::Semaphore => suffixed(&base, "sem"),
             LockKind::Job => suffixed(&base, "job"),
             LockKind::SharedValue => suffixed(&base, "value"),
         };
-        let wake = if kind.is_exclusive() {
-            Some([&base, ":wake"].concat())
-        } else {
-            None
-        };
-        let job = if kind == LockKind::Job {
-            Some(JobKeys {
-                completion: [&base, ":completion"].concat(),
-                history: [&base, ":history"].concat(),
-            })
-        } else {
-            None
-        };
-        Ok(Keys {
+        Ok(Keys::from_stems(name, kind, stems))
+    }
+
+    fn from_stems(name: Arc<str>, kind: LockKind, (lock, base, record): Stems) -> Keys {
+        let job = (kind == LockKind::Job).then(|| JobKeys {
+            completion: [&base, ":completion"].concat(),
+            history: [&base, ":history"].concat(),
+        });
+        Keys {
             name,
             kind,
             lock: lock.into(),
             record,
             waiters: [&base, ":waiters"].concat(),
             queue: [&base, ":queue"].concat(),
-            wake,
+            wake: kind.is_exclusive().then(|| [&base, ":wake"].concat()),
             job,
-        })
+        }
     }
 
     /// Returns the hash that identifies a sorted set of mutexes.
@@ -161,17 +156,8 @@ impl Keys {
     /// They are auxiliary keys of that member. No name can collide with them, and an ACL that
     /// covers the member covers them too. To the scripts, a gate is an ordinary mutex.
     pub(crate) fn gate(&self, set_id: &str) -> Keys {
-        let (lock, base, record) = suffixed(&self.record, &format!("any:{set_id}"));
-        Keys {
-            name: self.name.clone(),
-            kind: LockKind::Mutex,
-            lock: lock.into(),
-            record,
-            waiters: format!("{base}:waiters"),
-            queue: format!("{base}:queue"),
-            wake: Some(format!("{base}:wake")),
-            job: None,
-        }
+        let stems = suffixed(&self.record, &format!("any:{set_id}"));
+        Keys::from_stems(self.name.clone(), LockKind::Mutex, stems)
     }
 
     /// Returns `name` in its namespace, which is the key of a mutex or of a shared value's data.
@@ -271,8 +257,11 @@ fn split_key(key: &str) -> Option<(&str, &str)> {
         .or_else(|| key.strip_prefix('{')?.split_once("}:lh"))
 }
 
-/// Returns the lock key, queue key prefix and record key for any kind other than a mutex.
-fn suffixed(base: &str, suffix: &str) -> (String, String, String) {
+/// A lock's key, the prefix of its other keys, and the key of its record.
+type Stems = (String, String, String);
+
+/// Returns the stems of any kind other than a mutex.
+fn suffixed(base: &str, suffix: &str) -> Stems {
     let lock = [base, ":", suffix].concat();
     let record = [&lock, ":record"].concat();
     (lock.clone(), lock, record)

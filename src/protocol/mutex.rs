@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::acquire::{Acquire, AcquireSpec, NoReply};
 use super::lua;
-use super::record::Mode;
 use super::reply::Snapshot;
 use crate::error::Result;
 use crate::timing::MAX_GATE_ROUND_TRIPS;
@@ -17,10 +16,6 @@ pub(crate) struct MutexSpec;
 impl AcquireSpec for MutexSpec {
     type Reply = NoReply;
     type Done = !;
-
-    fn mode(&self) -> Mode {
-        Mode::Exclusive
-    }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
         acquire

@@ -12,7 +12,7 @@ use super::acquire::{Acquire, AcquireSpec, NoReply, WakeKey};
 use super::entry::millis;
 use super::keys::Keys;
 use super::lua;
-use super::record::{Mode, Owner};
+use super::record::Owner;
 use super::reply::{is_mutex_value, split_status, word};
 use super::transaction::Expected;
 use crate::error::{Error, ErrorKind, Result};
@@ -35,10 +35,6 @@ pub(crate) struct ValueSpec {
 impl AcquireSpec for ValueSpec {
     type Reply = NoReply;
     type Done = !;
-
-    fn mode(&self) -> Mode {
-        Mode::Exclusive
-    }
 
     fn invocation(acquire: &Acquire<Self>) -> Invocation {
         let Self { key, max_len } = &acquire.spec;

@@ -136,12 +136,6 @@ impl LockStore for PrimaryStore {
         self.primaries.cached_primary(keys).into_iter().collect()
     }
 
-    fn favors_blocking(&self, keys: &Keys) -> bool {
-        self.primaries
-            .cached_primary(keys)
-            .is_some_and(|node| node.favors_blocking())
-    }
-
     fn is_unresponsive(&self, keys: &Keys, now: Instant) -> bool {
         self.primaries.is_unresponsive(keys, now)
     }

@@ -55,7 +55,7 @@ pub(crate) struct Endpoint {
     /// Measures the age of sockets.
     pub(crate) clock: Clock,
     pub(crate) capabilities: Capabilities,
-    pub(super) credentials: Option<CredentialsProvider>,
+    pub(crate) credentials: Option<CredentialsProvider>,
     pub(super) abandoned_calls: AbandonedCalls,
 }
 
@@ -102,13 +102,6 @@ impl Endpoint {
         }
     }
 
-    pub(crate) fn with_credentials(self, credentials: Option<CredentialsProvider>) -> Endpoint {
-        Endpoint {
-            credentials,
-            ..self
-        }
-    }
-
     /// Treats the host as a service name. Connecting fails until [`Self::move_to`] is called.
     pub(crate) fn undiscovered(mut self) -> Endpoint {
         self.is_announced = true;
@@ -129,7 +122,6 @@ impl Endpoint {
         Endpoint {
             #[cfg(feature = "tls-no-provider")]
             tls: self.tls.clone(),
-            credentials: self.credentials.clone(),
             is_announced: true,
             ..Endpoint::from_info(info.set_addr(addr))
         }

@@ -118,8 +118,9 @@ impl Node {
         Ok(endpoints.map(|it| Self::new(it, config)).collect())
     }
 
-    pub(super) fn new(endpoint: Endpoint, config: &Config) -> Self {
-        let endpoint = Arc::new(endpoint.with_credentials(config.access.credentials.clone()));
+    pub(super) fn new(mut endpoint: Endpoint, config: &Config) -> Self {
+        endpoint.credentials = config.access.credentials.clone();
+        let endpoint = Arc::new(endpoint);
         let pool = Pool::new(
             &endpoint,
             config.pool_size.unwrap_or(DEFAULT_POOL_SIZE),
@@ -166,18 +167,6 @@ impl Node {
         self.pool.config.timeouts
     }
 
-    /// Sends `command` after the earlier ones of its lane, and passes the result to `report`. This is
-    /// only for a node without replicas. `report` must never wait, and may run on any thread.
-    pub(crate) fn submit<C: Command>(
-        &self,
-        command: C,
-        budget: Budget,
-        report: impl FnOnce(Result<C::Reply, Failure>) + Send + 'static,
-    ) {
-        let multiplexer = self.multiplexer_for(&command, false);
-        multiplexer.submit(command, budget, report);
-    }
-
     /// Sends `command` as part of a `pipeline`, and to no other node whatever happens.
     pub(crate) fn begin<C: Command>(
         &self,
@@ -197,9 +186,10 @@ impl Node {
         self.blocking.try_get(budget)
     }
 
-    /// Starts the multiplexer for renewals, unless it is running.
+    /// Starts the multiplexer for renewals, unless it is running. This opens no connection.
     pub(crate) fn prepare_for_renewals(&self) {
-        self.renewals.start_early();
+        // If this fails, each request tries again.
+        let _ = self.renewals.start();
     }
 
     /// Subscribes in the background, or stays subscribed for a while longer.

@@ -67,6 +67,26 @@ impl Node {
         in_flight.wait(&self.endpoint, budget)
     }
 
+    /// Sends `command` after the earlier ones of its lane, and passes the result to `report`.
+    /// This is only for a node without replicas, whose replies are never held.
+    ///
+    /// `report` runs on a multiplexer's thread, so it may submit requests, but must never wait.
+    /// A process that is out of threads or descriptors must still renew and release its locks, so
+    /// if that thread cannot be started, the request and `report` run on the current one.
+    pub(crate) fn submit<C: Command>(
+        &self,
+        command: C,
+        budget: Budget,
+        report: impl FnOnce(Result<C::Reply, Failure>) + Send + 'static,
+    ) {
+        let replicas = self.replicas.clone();
+        let confirm = move |command: &C, result: Result<Reply<_>, _>| {
+            report(result.and_then(|reply| reply.confirm(command, &replicas, &budget)));
+        };
+        let multiplexer = self.multiplexer_for(&command, false);
+        multiplexer.enqueue(command, budget, &mut Outbox::default(), confirm);
+    }
+
     /// Adds `command` to `pipeline`.
     pub(in crate::transport) fn enqueue<C: Command>(
         &self,
@@ -94,11 +114,7 @@ impl Node {
     }
 
     /// Returns the multiplexer that suits `command`.
-    pub(super) fn multiplexer_for(
-        &self,
-        command: &impl Command,
-        is_pipelined: bool,
-    ) -> &Multiplexer {
+    fn multiplexer_for(&self, command: &impl Command, is_pipelined: bool) -> &Multiplexer {
         let needs_wait = match command.policy().replicas {
             // The multiplexer for renewals waits for the minimum by itself.
             Scope::None | Scope::Minimum => false,

@@ -13,7 +13,7 @@ use crate::transport::connection::Connection;
 use crate::transport::failure::Failure;
 use crate::util::stdio;
 
-pub(super) struct MailboxSender {
+pub(in crate::transport::node) struct MailboxSender {
     submissions: Sender<Vec<Submission>>,
     alarm: Arc<Alarm>,
 }

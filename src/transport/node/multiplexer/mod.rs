@@ -38,7 +38,7 @@ use crate::util::spawn::spawn_detached;
 
 /// Sends the requests of many threads over one connection, in order.
 ///
-/// Its thread is spawned on first use or by [`start_early`](Self::start_early), and exits once the
+/// Its thread is spawned on first use or by [`start`](Self::start), and exits once the
 /// multiplexer has been dropped and every request has a result.
 pub(crate) struct Multiplexer {
     pub(super) pool: Arc<Pool>,
@@ -152,26 +152,7 @@ impl Multiplexer {
         InFlight { result, fate }
     }
 
-    /// Sends `command` after the earlier requests, and passes the confirmed result to `report`.
-    /// This is only for a node without replicas, whose replies are never held.
-    ///
-    /// `report` runs on the multiplexer's thread, so it may submit requests, but must never wait.
-    /// A process that is out of threads or descriptors must still renew and release its locks, so
-    /// if that thread cannot be started, the request and `report` run on the current one.
-    pub(crate) fn submit<C: Command>(
-        &self,
-        command: C,
-        budget: Budget,
-        report: impl FnOnce(Result<C::Reply, Failure>) + Send + 'static,
-    ) {
-        let replicas = self.replicas.clone();
-        let confirm = move |command: &C, result: Result<Reply<_>, _>| {
-            report(result.and_then(|reply| reply.confirm(command, &replicas, &budget)));
-        };
-        self.enqueue(command, budget, &mut Outbox::default(), confirm);
-    }
-
-    fn enqueue<C: Command>(
+    pub(super) fn enqueue<C: Command>(
         &self,
         command: C,
         budget: Budget,
@@ -202,14 +183,8 @@ impl Multiplexer {
         fate
     }
 
-    /// Spawns the thread ahead of the first request. This opens no connection.
-    pub(crate) fn start_early(&self) {
-        // If this fails, each request tries again.
-        let _ = self.start();
-    }
-
     /// Spawns the thread, unless it is running.
-    fn start(&self) -> io::Result<Arc<MailboxSender>> {
+    pub(super) fn start(&self) -> io::Result<Arc<MailboxSender>> {
         let mut started = self.mailbox.lock();
         if let Some(mailbox) = &*started {
             return Ok(mailbox.clone());

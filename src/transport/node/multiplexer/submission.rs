@@ -24,7 +24,7 @@ use crate::util::signal::Signal;
 /// 1. It sees that its acquire has not been written, and concludes that it needs no rollback.
 /// 2. The driver writes the acquire, and the server grants a lock that nobody will release.
 #[derive(Clone, Default)]
-pub(super) struct Fate(Arc<OnceLock<Delivery>>);
+pub(in crate::transport::node) struct Fate(Arc<OnceLock<Delivery>>);
 
 impl Fate {
     pub(super) fn sent() -> Self {
