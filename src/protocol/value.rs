@@ -215,6 +215,24 @@ fn digest(expected: &Expected) -> String {
     expected.data.as_ref().map(sha1).unwrap_or_default()
 }
 
+/// Wraps the one command of `write` in a script that first compares the value with the `expected`
+/// one. Its reply is whether they were the same.
+pub(crate) fn only_if(expected: &Expected, write: &Pipeline) -> Pipeline {
+    const SCRIPT: &str = "local old = redis.pcall('GET', KEYS[1]) \
+        local is_same = type(old) == 'string' and redis.sha1hex(old) == ARGV[1] \
+        if not (is_same or (not old and ARGV[2] == '1')) then return 0 end \
+        redis.call((table.unpack or unpack)(ARGV, 3)) return 1";
+    let mut pipeline = redis::pipe();
+    pipeline.cmd("EVAL").arg((SCRIPT, 1, &*expected.key));
+    pipeline.arg((digest(expected), expected.may_be_missing()));
+    for arg in write.cmd_iter().flat_map(redis::Cmd::args_iter) {
+        if let redis::Arg::Simple(bytes) = arg {
+            pipeline.arg(bytes);
+        }
+    }
+    pipeline
+}
+
 /// Returns a request whose reply is the holder of the lock with `keys`, as seen from the server that
 /// has the value at `key`. A proxy routes a script by its first key.
 pub(crate) fn holder_beside(key: &str, keys: &Keys) -> Vec<u8> {

@@ -12,6 +12,7 @@
 //! | A shared value that has not been written | Yes, as in the next row | An outage | At the limit |
 //! | A shared value that may have been | Yes, to find its receipt | The rest of the lease | Before the limit |
 
+use std::mem;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -41,7 +42,8 @@ pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipel
     transaction_if(leases, None, pipeline)
 }
 
-/// Like [`transaction`], but also only if a shared value is as `expected`.
+/// Like [`transaction`], but also only if a shared value is as `expected`. This one gives up at
+/// its second abort, with `LeaseTooShort`.
 pub(crate) fn transaction_if<T: FromRedisValue>(
     leases: &[&Lease],
     expected: Option<&Expected>,
@@ -71,6 +73,7 @@ fn commit<T: FromRedisValue>(
     let max_outage = first.policy().max_outage();
     let mut retries = Retries::during_outage(first);
     let mut last_error: Option<Error> = None;
+    let mut has_aborted = false;
     loop {
         leases.iter().try_for_each(|lease| lease.check_promptly())?;
         if let Some(error) = &last_error
@@ -103,7 +106,11 @@ fn commit<T: FromRedisValue>(
             // lost instead, the next attempt finds out.
             Ok(Commit::Aborted) => {
                 let message = "renewals kept aborting the transaction";
-                last_error = Some(Error::new(ErrorKind::LeaseTooShort, message));
+                let error = Error::new(ErrorKind::LeaseTooShort, message);
+                if expected.is_some() && mem::replace(&mut has_aborted, true) {
+                    return Err(error);
+                }
+                last_error = Some(error);
                 continue;
             }
             Ok(Commit::Unreplicated(failure)) => return Err(failure.into_write_error()),

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::RawGuard;
 use super::commit::{Retries, end_leases};
@@ -27,6 +27,12 @@ impl RawGuard {
     /// Returns the shared value, if it has come with the grant.
     pub(crate) fn granted_value(&self) -> Option<&StoredValue> {
         self.lease.state.acquisition.value.as_ref()
+    }
+
+    /// Returns the time since the request that the server has granted was sent.
+    pub(crate) fn age_of_request(&self) -> Duration {
+        let state = &self.lease.state;
+        state.context.clock.now().since(state.acquisition.sent_at)
     }
 
     /// Whether [`check_shard`](Self::check_shard) could fail.

@@ -34,26 +34,18 @@ impl<T: Serialize + DeserializeOwned + Default> Draft<T> {
     /// Fails if writing the value back would drop a nested field. That cannot be put back as an
     /// outer one can, because the JSON does not show whether its object was edited, moved or replaced.
     pub(super) fn open(stored: Option<&[u8]>) -> Result<Self> {
-        let (value, ignored) = match stored {
+        let (value, mut paths) = match stored {
             Some(json) => parse_noting_ignored(json)?,
-            None => (T::default(), Some(Paths::new())),
+            None => (T::default(), Paths::new()),
         };
         let before = serialize(&value)?;
+        // A type can write fields that it does not read, as with `skip_deserializing`.
+        if !paths.is_empty()
+            && let Ok((_, own)) = parse_noting_ignored::<T>(&before)
+        {
+            paths = &paths - &own;
+        }
         let stored = stored.unwrap_or_default();
-        let (ignored, own) = match ignored {
-            Some(ignored) if ignored.is_empty() => (ignored, None),
-            // A type can write fields that it does not read, as with `skip_deserializing`.
-            Some(ignored) => (
-                ignored,
-                parse_noting_ignored::<T>(&before).ok().and_then(|it| it.1),
-            ),
-            // Without a report, every field counts as unknown that the type has not written back.
-            None => (
-                all_paths(stored).ok_or_else(nested_field::<T>)?,
-                all_paths(&before),
-            ),
-        };
-        let paths = &ignored - &own.unwrap_or_default();
         let unknown = outer_fields(paths, stored, &before).ok_or_else(nested_field::<T>)?;
         Ok(Self {
             value,
@@ -112,33 +104,43 @@ fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
     })
 }
 
-/// Also returns the fields that `T` has ignored, unless it has map keys that `serde_ignored` cannot
-/// follow, such as floats.
-fn parse_noting_ignored<T: DeserializeOwned>(json: &[u8]) -> Result<(T, Option<Paths>)> {
+/// Also returns the fields that `T` has ignored.
+fn parse_noting_ignored<T: DeserializeOwned>(json: &[u8]) -> Result<(T, Paths)> {
+    if let Some(parsed) = try_noting_ignored(json) {
+        return Ok(parsed);
+    }
+    // If the JSON is valid, it has a map with float keys, which `serde_ignored` cannot follow.
+    let value = parse(json)?;
+    let stand_in = serialize(&with_integer_keys(parse(json)?))?;
+    let (_, ignored) = try_noting_ignored::<T>(&stand_in).ok_or_else(nested_field::<T>)?;
+    Ok((value, ignored))
+}
+
+fn try_noting_ignored<T: DeserializeOwned>(json: &[u8]) -> Option<(T, Paths)> {
     let mut ignored = Paths::new();
     let mut parser = serde_json::Deserializer::from_slice(json);
     let note = |path: Path<'_>| ignored.extend([segments(&path)]);
-    match serde_ignored::deserialize(&mut parser, note) {
-        Ok(value) if parser.end().is_ok() => Ok((value, Some(ignored))),
-        _ => Ok((parse(json)?, None)),
-    }
+    let value = serde_ignored::deserialize(&mut parser, note).ok()?;
+    parser.end().ok()?;
+    Some((value, ignored))
 }
 
-fn all_paths(json: &[u8]) -> Option<Paths> {
-    let root: Value = serde_json::from_slice(json).ok()?;
-    let mut paths = Paths::new();
-    let mut pending = vec![(Vec::new(), &root)];
-    while let Some((path, value)) = pending.pop() {
-        let below = |key: &str| [&path[..], &[key.to_owned()]].concat();
-        for item in value.as_array().into_iter().flatten() {
-            pending.push((below(""), item));
-        }
-        for (key, field) in value.as_object().into_iter().flatten() {
-            paths.insert(below(key));
-            pending.push((below(key), field));
-        }
+/// Replaces each key that is a float with an integer of its own, which a float type accepts too.
+fn with_integer_keys(value: Value) -> Value {
+    let replace = |(key, field): (String, Value)| {
+        let key = match key.parse::<f64>() {
+            Ok(number) if number.is_finite() && key.contains(['.', 'e', 'E']) => {
+                number.to_bits().to_string()
+            }
+            _ => key,
+        };
+        (key, with_integer_keys(field))
+    };
+    match value {
+        Value::Object(fields) => fields.into_iter().map(replace).collect(),
+        Value::Array(items) => items.into_iter().map(with_integer_keys).collect(),
+        other => other,
     }
-    Some(paths)
 }
 
 /// Returns the `stored` fields at `paths`, or `None` unless all of them are in the outermost object.

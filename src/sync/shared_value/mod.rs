@@ -18,7 +18,7 @@ use crate::error::{Error, ErrorKind, KeyProblem, Result};
 use crate::options::{LockOptions, check_duration};
 use crate::protocol::{
     Change, Expected, Expiry, Keys, LockKind, MAX_INLINE_LEN, MUTEX_PREFIX_LEN, StoredValue,
-    ValueSpec, check_not_a_mutex,
+    ValueSpec, check_not_a_mutex, only_if,
 };
 use crate::raw::{Queueing, RawGuard, RawLock, transaction, transaction_if};
 use crate::transport::Budget;
@@ -74,7 +74,8 @@ const NO_KEY: i64 = -2;
 /// During a deploy, two versions of your program share the value. An update keeps the fields of the
 /// outermost object that `T` lacks, byte for byte, unless the new value is not an object.
 /// [`set`](Self::set) replaces them too. If a nested object has such a field, the update fails with
-/// [`ErrorKind::InvalidData`] before it calls your closure.
+/// [`ErrorKind::InvalidData`] before it calls your closure. A field with both `skip_deserializing`
+/// and `skip_serializing_if` looks like one that `T` lacks.
 ///
 /// | To | Do this |
 /// |---|---|
@@ -338,8 +339,11 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         let expected = Expected {
             key: self.key.clone(),
             data: stored.map(Arc::new),
-            may_expire_from: expires_in
-                .map(|left| Instant::now() + self.time_until_expiry_counts(left)),
+            // The server has measured the TTL at some time since the request for the lock.
+            may_expire_from: expires_in.map(|left| {
+                let now = Instant::now();
+                now + self.time_until_expiry_counts(left.saturating_sub(guard.age_of_request()))
+            }),
         };
 
         let output = f(&mut draft.value)?;
@@ -559,8 +563,16 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
             return guard.store(self.key.clone(), change, expected);
         }
         let write = change.into_pipeline(&self.key);
-        let (existed,) = transaction_if(&[guard.lease()], expected.as_ref(), &write)?;
-        Ok(existed)
+        let leases = [guard.lease()];
+        match (transaction_if(&leases, expected.as_ref(), &write), expected) {
+            // An `EXPIRE` aborts that transaction too, and so does a renewal during its download.
+            // Hashing the value avoids both. It stalls the server, so it is only the last resort.
+            (Err(error), Some(expected)) if error.kind() == ErrorKind::LeaseTooShort => {
+                let (is_met,): (bool,) = transaction(&leases, &only_if(&expected, &write))?;
+                self.named(is_met.then_some(true).ok_or_else(Expected::unmet))
+            }
+            (result, _) => result.map(|(existed,)| existed),
+        }
     }
 
     /// Fails if the key holds a mutex.

@@ -1,6 +1,8 @@
 //! Another program writes the value's key without taking its lock.
 
 use std::env;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
 
 use fastrand::Rng;
 
@@ -178,5 +180,56 @@ fn value_with_an_expiry_is_written_although_it_expires_meanwhile(
         text.clone()
     })?;
     assert_eq!(value.get()?, written);
+    Ok(())
+}
+
+#[test]
+fn delayed_grant_does_not_make_an_expiry_look_like_a_deletion() -> TestResult {
+    let servers = Standalone::start();
+    let client = servers.builder().io_timeout(secs(10)).ttl(HOUR).build()?;
+    let value = client.shared_value::<u32>(NAME).with_expiry(HOUR);
+    value.set(&1)?;
+    // By the time that the grant arrives, this is within the client's I/O timeout.
+    servers.query::<()>("PEXPIRE stock 10500");
+    servers.proxy.once(is_acquire, Action::DelayReply(ms(600)));
+    value.update(|count| {
+        servers.query::<()>("EXPIRE stock 0");
+        *count = 5;
+    })?;
+    assert_eq!(value.get()?, 5);
+    Ok(())
+}
+
+#[rstest]
+#[case::expire("EXPIRE stock 1000", None)]
+#[case::set("SET stock 1", Some(Changed))]
+#[case::delete("DEL stock", Some(Changed))]
+fn long_value_that_keeps_being_touched_is_written_unless_it_changes(
+    #[case] third: &'static str,
+    #[case] expected: Option<leasehold::ErrorKind>,
+) -> TestResult {
+    let servers = Standalone::start();
+    let value = value::<String>(&servers);
+    value.set(&long_text())?;
+    let server = servers.server.clone();
+    let commits = AtomicU32::new(0);
+    let interfere = move |request: &Request| {
+        if named("EXEC")(request) {
+            let command = match commits.fetch_add(1, SeqCst) {
+                0 | 1 => "SETRANGE stock 1 x",
+                _ => third,
+            };
+            server.query::<redis::Value>(command);
+        }
+        false
+    };
+    let result = value.update(|text| {
+        text.push('y');
+        servers.proxy.always(interfere, Action::DropRequest);
+    });
+    assert_eq!(result.err().map(|error| error.kind()), expected);
+    let is_written = stored(&servers).is_some_and(|json| json.ends_with("y\""));
+    assert_eq!(is_written, expected.is_none());
+    assert_eq!(servers.query::<i64>("TTL stock") > 0, is_written);
     Ok(())
 }

@@ -339,4 +339,16 @@ fn float_keys_hide_no_field() {
     let json = format!(r#"{{"visits":1,"inner":{json},"x":4}}"#);
     let after = update::<Outer<Book>>(servers, &json, |it| it.visits += 1);
     assert_eq!(after.unwrap(), json.replacen(":1", ":2", 1));
+
+    // Neither a field that is only read nor another spelling of a key is unknown.
+    #[derive(Default, Deserialize, Serialize)]
+    struct Account {
+        book: Book,
+        #[serde(default, skip_serializing)]
+        bonus: u32,
+        total: u32,
+    }
+    let json = r#"{"book":{"2.50":{"n":3}},"bonus":10,"total":1}"#;
+    let after = update::<Account>(servers, json, |it| it.total += it.bonus);
+    assert_eq!(after.unwrap(), r#"{"book":{"2.5":{"n":3}},"total":11}"#);
 }
