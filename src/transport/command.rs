@@ -101,7 +101,8 @@ pub(crate) struct Policy {
     pub(crate) is_tracked: bool,
     /// Whether it must not reach a server that may evict keys.
     pub(crate) needs_eviction_check: bool,
-    /// No command is resent behind a [cleanup](Lane::Cleanups) of its session, which it would undo.
+    /// Identifies the commands whose writes one [cleanup](Lane::Cleanups) removes. None of them is
+    /// resent behind that cleanup, which it would undo.
     pub(crate) session: Option<Uuid>,
 }
 
@@ -126,7 +127,7 @@ impl Policy {
 pub(crate) enum Lane {
     /// A pooled connection, or the multiplexer for requests if the client is busy.
     Main,
-    /// The same, for commands that remove what others have stored. They are sent even if their caller gives up.
+    /// The same, for commands that end a session. They are sent even if their caller gives up.
     Cleanups,
     /// The multiplexer for renewals.
     Renewals,

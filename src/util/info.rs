@@ -4,10 +4,11 @@ use redis::InfoDict;
 
 /// A replica that has finished its initial sync.
 pub(crate) struct OnlineReplica {
-    /// `host:port`.
+    /// The `host:port` at which the primary sees it.
     pub(crate) address: String,
     /// How much of the primary's history it has acknowledged.
     pub(crate) offset: u64,
+    /// The time since its last acknowledgment.
     pub(crate) lag_secs: u64,
 }
 

@@ -1,6 +1,6 @@
 //! How many members a new caller of `lock_any` tries before it queues for the gate.
 //!
-//! `protocol/gate.rs` tests the exact ages. These tests store the gate while the caller's look is
+//! `protocol/mutex.rs` tests the exact ages. These tests store the gate while the caller's look is
 //! in flight, so that on any machine, a new lease is younger than one round trip.
 
 use std::collections::BTreeSet;

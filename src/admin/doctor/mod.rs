@@ -80,8 +80,11 @@ pub(crate) fn doctor(client: &ClientHandle) -> Result<Vec<Finding>> {
         findings.append(&mut checks.findings);
     }
     match backend.primaries() {
-        Ok(primaries @ Primaries::Sentinel(_)) => {
-            findings.extend(check_sentinels(client, primaries, &nodes[0], &census));
+        Ok(primaries) if let Some((service, sentinels)) = primaries.sentinels() => {
+            let primary = &nodes[0];
+            findings.extend(check_sentinels(
+                client, service, &sentinels, primary, &census,
+            ));
         }
         Ok(primaries @ Primaries::Cluster(_)) => {
             let announced = primaries.cluster_replicas(&backend.config);

@@ -8,7 +8,7 @@ use crate::util::info::online_replicas;
 /// is the default of `min-replicas-max-lag`.
 const MAX_WORKING_LAG_SECS: u64 = 10;
 
-/// A replica that has finished its initial sync.
+/// Returns the address of each online replica that `min-replicas-to-write` counts.
 pub(super) fn working_replicas(info: &InfoDict) -> Vec<String> {
     online_replicas(info)
         .filter(|replica| replica.lag_secs <= MAX_WORKING_LAG_SECS)

@@ -77,3 +77,13 @@ pub(crate) fn shares_pipe(pid: Pid, pipe: BorrowedFd) -> Option<bool> {
 fn to_pid(raw: i32) -> Option<Pid> {
     Pid::from_raw(raw.max(0))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_positive_number_is_a_process() {
+        assert_eq!([-1, 0, 5].map(to_pid), [None, None, Pid::from_raw(5)]);
+    }
+}

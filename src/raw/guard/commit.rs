@@ -7,10 +7,10 @@
 //!
 //! | Write | Repeated if it may have run | Retried for | Last attempt |
 //! |---|---|---|---|
-//! | A transaction | Only if it is a read | An outage | Before the limit |
+//! | A transaction | Only if it is a read | `max_outage` | Before the limit |
 //! | A job's outcome | Yes | One TTL, up to [`MAX_CONFIRM_TIME`] | At the limit |
-//! | A shared value that has not been written | Yes, as in the next row | An outage | At the limit |
-//! | A shared value that may have been | Yes, to find its receipt | The rest of the lease | Before the limit |
+//! | A shared value that has not been written | Yes, as in the next row | `max_outage` | At the limit |
+//! | A shared value that may have been | Yes, to find its receipt | The same, but only for the rest of the lease or one I/O timeout | Before the limit |
 
 use std::mem;
 use std::sync::atomic::Ordering;
@@ -77,7 +77,7 @@ fn commit<T: FromRedisValue>(
     loop {
         leases.iter().try_for_each(|lease| lease.check_promptly())?;
         if let Some(error) = &last_error
-            && !retries.allows(Instant::now())
+            && !retries.has_time_at(Instant::now())
         {
             return Err(error.clone());
         }
@@ -175,7 +175,7 @@ impl RawGuard {
 
         let backend = self.client.backend.clone();
         let timeout = state.policy().ttl().min(MAX_CONFIRM_TIME);
-        let retries = Retries::insisting(Instant::now() + timeout);
+        let retries = Retries::uninterruptible(Instant::now() + timeout);
         let command = release_command(state, outcome, Duration::ZERO);
         let mut release = self.end(LossReason::Released, command);
         release.departure.cap_at(Some(retries.give_up_at));
@@ -210,11 +210,10 @@ fn confirm(
         // recognizes the duplicate and confirms it.
         let may_succeed =
             failure.is_transient() || failure.error.kind() == ErrorKind::Indeterminate;
-        if !may_succeed || !retries.allows(Instant::now()) {
+        if !may_succeed || !retries.has_time_at(Instant::now()) || retries.pause().is_err() {
             return Err(failure);
         }
         delivery = failure.delivery;
-        retries.pause()?;
     }
 }
 
@@ -238,7 +237,7 @@ impl<'a> Retries<'a> {
 
     /// For the outcome of a job. Nothing interrupts these pauses, because the work is done. They do
     /// not grow, so that the outcome arrives before another host's next attempt.
-    fn insisting(give_up_at: Instant) -> Self {
+    fn uninterruptible(give_up_at: Instant) -> Self {
         Self {
             lease: None,
             backoff: Backoff::new(RETRY_DELAY, RETRY_DELAY),
@@ -246,8 +245,7 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// Whether time is left `at` that moment.
-    pub(super) fn allows(&self, at: Instant) -> bool {
+    pub(super) fn has_time_at(&self, at: Instant) -> bool {
         at < self.give_up_at
     }
 

@@ -41,6 +41,7 @@ pub(crate) struct RawGuard {
 }
 
 impl RawGuard {
+    /// The leases of a `MultiMutex` share one `ended` signal.
     pub(super) fn new(
         client: &ClientHandle,
         request: AcquireRequest,

@@ -133,7 +133,7 @@ impl RawGuard {
             if failure.delivery == Delivery::MaybeApplied {
                 return self.settle(command, failure, retries.give_up_at);
             }
-            if !failure.is_transient() || !retries.allows(Instant::now()) {
+            if !failure.is_transient() || !retries.has_time_at(Instant::now()) {
                 return Err(failure.error);
             }
             if let Some((slot, _)) = &mut self.held {
@@ -183,7 +183,10 @@ impl RawGuard {
                 retry_at = retries.next_at();
             }
             let may_retry = failure.is_transient() && command.policy().is_retry_safe;
-            if !may_retry || !retries.allows(retry_at) || retries.pause_until(retry_at).is_err() {
+            if !may_retry
+                || !retries.has_time_at(retry_at)
+                || retries.pause_until(retry_at).is_err()
+            {
                 break;
             }
             failure = match backend.primaries()?.execute(command, backend.budget()) {

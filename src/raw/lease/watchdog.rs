@@ -292,6 +292,7 @@ impl Watchdog {
                 // 2. The holder abandons it, so `run` returns before it has seen the exit.
                 shorten_if_exiting(&lease);
                 drop(slot.0.lock().stop());
+                // The slot must be gone before `running` wakes whoever joins this thread.
                 drop(slot);
                 drop(running);
             })

@@ -55,7 +55,7 @@ pub(crate) struct Endpoint {
     /// Measures the age of sockets.
     pub(crate) clock: Clock,
     pub(crate) capabilities: Capabilities,
-    pub(crate) credentials: Option<CredentialsProvider>,
+    pub(in crate::transport) credentials: Option<CredentialsProvider>,
     pub(super) abandoned_calls: AbandonedCalls,
 }
 

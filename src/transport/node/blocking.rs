@@ -22,7 +22,6 @@ use super::request::Request;
 use super::script;
 use crate::error::Delivery;
 use crate::timing::{BLOCK_TIMEOUT, SUSPENSION};
-use crate::transport::failure::Cause;
 use crate::transport::{Budget, Command, Failure};
 
 /// Below this round-trip time, the additional commands cost more than the round trip that they
@@ -80,13 +79,17 @@ impl BlockingConnection {
     /// Returns `None` if the connection cannot be opened, or its server may evict keys.
     pub(crate) fn open(mut self, budget: Budget) -> Option<Self> {
         let pool = &self.pool.connections;
-        match prepare(pool, &mut self.pooled, true, || true, budget) {
-            Ok(_) => return Some(self),
-            // An ordinary acquire reports this.
-            Err(failure) if failure.cause == Cause::Evicting => {}
-            Err(_) => self.pool.suspend(),
+        let mut is_open = false;
+        let eviction_check = || {
+            is_open = true;
+            Some(budget)
+        };
+        // An ordinary acquire reports a failure of that check.
+        let is_fit = prepare(pool, &mut self.pooled, true, eviction_check, budget).is_ok();
+        if !is_open {
+            self.pool.suspend();
         }
-        None
+        is_fit.then_some(self)
     }
 
     /// Sends `acquire`, to be run when `wake_key` is pushed to or the block times out.

@@ -28,7 +28,9 @@ pub(crate) trait Hold {
 
     /// Receives the outlook of a [tracked](crate::transport::Policy::is_tracked) write that the
     /// replicas may lack.
-    fn track(&self, _: Outlook) {}
+    fn track(&self, _: Outlook) {
+        debug_assert!(false, "a tracked command needs a hold that tracks it");
+    }
 }
 
 /// A hold that lasts for this long.

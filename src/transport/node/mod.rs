@@ -118,6 +118,12 @@ impl Node {
         Ok(endpoints.map(|it| Self::new(it, config)).collect())
     }
 
+    /// Returns the node that the client would use if this primary's sentinels named that server.
+    pub(crate) fn successor_at(&self, host: &str, port: u16, config: &Config) -> Result<Self> {
+        let (host, port) = config.access.map_address(host, port)?;
+        Ok(Self::new(self.endpoint.at(&host, port), config))
+    }
+
     pub(super) fn new(mut endpoint: Endpoint, config: &Config) -> Self {
         endpoint.credentials = config.access.credentials.clone();
         let endpoint = Arc::new(endpoint);

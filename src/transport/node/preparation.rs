@@ -1,9 +1,9 @@
-//! Makes a connection fit for a script, whichever way that is sent.
+//! Makes a connection fit for a request, whichever way that is sent.
 //!
 //! That includes keeping acquires away from a server that may evict keys. An evicted lock gets a
-//! second holder, and an evicted completion repeats its job. The settings decide, rather than whether
-//! anything has been evicted yet, so that a user is stopped at the first deployment instead of at some
-//! later peak.
+//! second holder, and an evicted completion repeats its job. The settings decide, rather than
+//! whether anything has been evicted yet, so that a user is stopped at the first deployment instead
+//! of at some later peak.
 
 use super::pool::{Pool, Pooled};
 use super::settings;
@@ -14,13 +14,14 @@ use crate::transport::failure::{Cause, Failure};
 
 /// Returns an open connection, which has answered a `PING` if it `needs_ping` and has been idle.
 ///
-/// `needs_eviction_check` is asked afterward, so that it covers the requests that have arrived in the
-/// meantime. After a failure with [`Cause::Evicting`], the connection still serves other requests.
+/// `eviction_check` returns the budget for that check, if one is needed. It is called once the
+/// connection is open, so that it covers the requests that have arrived in the meantime. After a
+/// failure with [`Cause::Evicting`], the connection still serves other requests.
 pub(super) fn prepare<'a>(
     pool: &Pool,
     pooled: &'a mut Pooled,
     needs_ping: bool,
-    needs_eviction_check: impl FnOnce() -> bool,
+    eviction_check: impl FnOnce() -> Option<Budget>,
     budget: Budget,
 ) -> Result<&'a mut Connection, Failure> {
     let connection = if needs_ping {
@@ -28,7 +29,9 @@ pub(super) fn prepare<'a>(
     } else {
         pool.connect(pooled, budget)?
     };
-    if needs_eviction_check() && is_eviction_check_due(pool, connection) {
+    if let Some(budget) = eviction_check()
+        && is_eviction_check_due(pool, connection)
+    {
         check_eviction(pool, pooled, budget)?;
     }
     pooled.managed.connection()

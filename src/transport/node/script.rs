@@ -40,12 +40,12 @@ pub(super) fn execute<C: Command>(
     mut request: Request,
 ) -> Result<Reply<C::Reply>, Failure> {
     loop {
-        let needs_check = || request.needs_eviction_check;
+        let eviction_check = || request.needs_eviction_check.then_some(request.budget);
         match prepare(
             pool,
             &mut pooled,
             request.needs_ping,
-            needs_check,
+            eviction_check,
             request.budget,
         ) {
             Ok(connection) => send(connection, replicas, command, &mut request),

@@ -175,15 +175,6 @@ impl Primaries {
         }
     }
 
-    /// Returns the node that the client would use if the sentinels named this server.
-    pub(crate) fn node_at(&self, host: &str, port: u16, config: &Config) -> Result<Node> {
-        let Self::Sentinel(sentinel) = self else {
-            unreachable!("only sentinels name a server");
-        };
-        let (host, port) = config.access.map_address(host, port)?;
-        Ok(Node::new(sentinel.primary.endpoint.at(&host, port), config))
-    }
-
     /// Returns the replicas in a cluster's latest slot map: the ID of each, which is empty if a proxy
     /// omits it, its `host:port` before any mapping, and the node to use if it were promoted.
     pub(crate) fn cluster_replicas(&self, config: &Config) -> Vec<(String, String, Result<Node>)> {

@@ -110,11 +110,12 @@ impl Driver {
         let mut pooled = self.pool.checkout(budget)?;
         let pool = self.pool.clone();
         let needs_ping = self.unwritten().any(|one| one.request.needs_ping);
-        let has_acquire = || {
+        let eviction_check = || {
             self.receive();
             self.has_unwritten_acquire()
+                .then(|| pool.config.timeouts.budget())
         };
-        match prepare(&pool, &mut pooled, needs_ping, has_acquire, budget) {
+        match prepare(&pool, &mut pooled, needs_ping, eviction_check, budget) {
             Ok(_) => {}
             Err(failure) if failure.cause == Cause::Evicting => self.fail_acquires(&failure),
             Err(failure) => return Err(failure),

@@ -23,7 +23,7 @@ use super::hold::Hold;
 use super::replica_wait::Acks;
 use super::replicas::{Replicas, question};
 use super::request::Request;
-use super::{Node, direct, overflow};
+use super::{Node, direct, overflow, preparation};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::timing::MAX_REPLICA_HOLD;
 use crate::transport::command::Watched;
@@ -89,15 +89,17 @@ impl Node {
             budget = self.replicas.survey(checkout, budget)?;
         }
         let mut pooled = overflow::checkout(&self.pool, self.overflow.as_ref(), budget)?;
+        // The first round trip can be repeated, so it needs no `PING`, and it acquires nothing.
         let RoundTrips::Two(timeout) = round_trips else {
             return direct::run_idempotent(&self.endpoint, budget, || {
-                let connection = self.pool.connect(&mut pooled, budget)?;
+                let connection =
+                    preparation::prepare(&self.pool, &mut pooled, false, || None, budget)?;
                 let result = read(connection, transaction, budget);
                 finish(connection, result, budget)
             });
         };
         let prepared = direct::run_idempotent(&self.endpoint, budget, || {
-            let connection = self.pool.connect(&mut pooled, budget)?;
+            let connection = preparation::prepare(&self.pool, &mut pooled, false, || None, budget)?;
             prepare(connection, transaction, &self.replicas, budget)
         });
         let connection = match pooled.managed.connection() {
