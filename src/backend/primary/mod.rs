@@ -14,7 +14,7 @@ use super::background::CleanupTarget;
 use super::follow_up::Hazard;
 use super::store::{LockStore, TopologyKind};
 use super::unsettled::Unsettled;
-use crate::error::Result;
+use crate::error::{Delivery, Result};
 use crate::protocol::{
     Cleanup, ForceUnlock, GateState, Inspect, Keys, Ownership, Release, Renew, Shorten, Snapshot,
 };
@@ -51,11 +51,11 @@ impl PrimaryStore {
             return Err(failure);
         }
         for step in release.other_keys() {
-            self.primaries.execute_with(&step, budget, &hold)?;
+            self.primaries
+                .send(&step, Delivery::NotApplied, budget, &hold)?;
         }
-        let progress = Progress::Unsent(failure.delivery);
         self.primaries
-            .complete(&release.lock_key_only(), progress, budget, &hold)
+            .send(&release.lock_key_only(), failure.delivery, budget, &hold)
     }
 
     /// Whether `failure` says that a cluster is migrating `keys`, and they can be used one by one.
@@ -81,11 +81,13 @@ impl LockStore for PrimaryStore {
 
     /// Renews a lease. An exclusive lock needs only its own key for that during a migration.
     fn renew(&self, renew: &Renew, budget: Budget, hold: &dyn Hold) -> Result<Ownership, Failure> {
-        match self.primaries.execute_with(renew, budget, hold) {
+        match self
+            .primaries
+            .send(renew, Delivery::NotApplied, budget, hold)
+        {
             Err(failure) if self.needs_single_keys(&renew.keys, &failure) => {
-                let progress = Progress::Unsent(failure.delivery);
                 self.primaries
-                    .complete(&renew.lock_key_only(), progress, budget, hold)
+                    .send(&renew.lock_key_only(), failure.delivery, budget, hold)
             }
             result => result,
         }

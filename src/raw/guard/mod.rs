@@ -24,7 +24,7 @@ use super::lease::{HeldLease, Lease, LeaseState, Registrations, Watchdog, Watchd
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
 use crate::backend::{FollowUp, Hazard};
-use crate::error::{LossReason, Result};
+use crate::error::{Delivery, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Downgrade, Holder, Mode, Outcome, Owner, Rollback};
 use crate::telemetry::EventKind;
 use crate::transport::Hold;
@@ -264,7 +264,7 @@ impl RawGuard {
         };
         let send = |budget, hold: &dyn Hold| {
             let primaries = client.backend.primaries()?;
-            primaries.execute_with(&command, budget, hold)
+            primaries.send(&command, Delivery::NotApplied, budget, hold)
         };
         let reply = release.join_watchdog(Duration::ZERO).and_then(|()| {
             let hold = HeldLease::of_holder(&client.backend, &state, reader.owner);

@@ -77,7 +77,7 @@ use self::multiplexer::Multiplexer;
 use self::overflow::Overflow;
 use self::pool::Pool;
 use self::replicas::Replicas;
-use super::budget::{Budget, Timeouts};
+use super::budget::Budget;
 use super::config::Config;
 use super::connection::{Connection, ConnectionManager, Endpoint, parse_voters};
 use super::failure::Failure;
@@ -169,10 +169,6 @@ impl Node {
         self.endpoint.address()
     }
 
-    pub(super) fn timeouts(&self) -> Timeouts {
-        self.pool.config.timeouts
-    }
-
     /// Sends `command` as part of a `pipeline`, and to no other node whatever happens.
     pub(crate) fn begin<C: Command>(
         &self,
@@ -261,7 +257,7 @@ impl Node {
         // This goes first, so that a proxy without pub/sub closes no pooled connection.
         self.listener.probe(subscriber)?;
         let publish = redis::Cmd::publish(&*subscriber.channel(), "").get_packed_command();
-        self.query(&publish, self.timeouts().budget())?;
+        self.query(&publish, self.pool.config.timeouts.budget())?;
         Ok(())
     }
 }

@@ -97,7 +97,8 @@ impl Primaries {
         }
     }
 
-    /// Sends `command` by itself, after attempts whose delivery is `earlier`.
+    /// Like [`execute`](Self::execute), but after attempts whose delivery is `earlier`, and with a
+    /// `hold` of the caller's.
     pub(crate) fn send<C: Command>(
         &self,
         command: &C,

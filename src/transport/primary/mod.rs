@@ -25,8 +25,8 @@ use super::config::Config;
 use super::failure::Failure;
 #[cfg(feature = "serde")]
 use super::node::Get;
-use super::node::{Commit, Hold, Node, PendingReply, Pipeline, RoundTrips};
-use crate::error::Result;
+use super::node::{Commit, Node, PendingReply, Pipeline, RoundTrips};
+use crate::error::{Delivery, Result};
 use crate::util::slot::slot_of;
 
 pub(crate) enum Primaries {
@@ -60,17 +60,7 @@ impl Primaries {
         command: &C,
         budget: Budget,
     ) -> Result<C::Reply, Failure> {
-        self.execute_with(command, budget, &budget)
-    }
-
-    /// Like [`execute`](Self::execute), but with a `hold` of the caller's.
-    pub(crate) fn execute_with<C: Command>(
-        &self,
-        command: &C,
-        budget: Budget,
-        hold: &dyn Hold,
-    ) -> Result<C::Reply, Failure> {
-        self.complete(command, Progress::default(), budget, hold)
+        self.send(command, Delivery::NotApplied, budget, &budget)
     }
 
     /// Like [`execute`](Self::execute), but as part of a `pipeline`.

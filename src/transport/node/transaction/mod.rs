@@ -137,7 +137,7 @@ impl Node {
         // Giving up on a reply makes the outcome indeterminate, so each gets a long time. In a
         // planned failover, the old primary is about to reject the `EXEC`, which makes it safe to
         // repeat, so even a replaced server gets one more I/O timeout.
-        let io = self.timeouts().io;
+        let io = self.pool.config.timeouts.io;
         let timeout = || timeout().max(io);
         let read = |connection: &mut Connection, _| {
             let limit = timeout();
