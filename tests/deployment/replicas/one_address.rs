@@ -132,12 +132,23 @@ fn assert_next_renewal_follows(shard: &Shard, guard: &MutexGuard) {
 fn holder_still_follows_after_five_minutes() -> TestResult {
     let shard = Shard::start(OneAddress);
     let client = shard.client();
-    let _guard = client.mutex("job").with_ttl(secs(600)).lock()?;
-    let renewals = shard.primary.watch(is_renewal);
+    let guard = client.mutex("job").with_ttl(secs(600)).lock()?;
     suspend(&client, secs(301));
     age_connections(&client, secs(301));
-    assert!(renewals.wait_hit(TIMEOUT));
+    eventually("the lease is renewed", || {
+        guard.lease().remaining() > secs(500)
+    });
+    let surveys = shard.primary.watch(|it: &Request| it.name() == "INFO");
     shard.fail_over();
+    wait_for_replicas(&shard.primary.server, 0);
+    // The interval between two surveys is on the real clock.
+    loop {
+        let seen = surveys.hits();
+        thread::sleep(ms(1100));
+        if surveys.hits() == seen {
+            break;
+        }
+    }
     let followed = shard.successor().watch(is_renewal);
     suspend(&client, secs(201));
     assert!(followed.wait_hit(TIMEOUT));

@@ -1,11 +1,16 @@
 //! A failover that an operator requests, as the guide describes, fails no call and loses no write.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Barrier};
+
 use redis::pipe;
 use rstest::rstest;
 use test_support::prelude::*;
 
 use super::fixtures::failover::Kind::Cluster;
 use super::fixtures::failover::{DATA, Failover, LOCK, Servers};
+use super::fixtures::shard::{Discovery, Shard};
 use crate::deployment::helpers::*;
 
 pub(super) fn request_failover(fixture: &SentinelFixture) {
@@ -144,4 +149,41 @@ fn first_write_follows_a_planned_cluster_failover() -> TestResult {
     let count: u8 = failover.new_primary().query(&format!("GET {DATA}"));
     assert_eq!(count, 1);
     Ok(())
+}
+
+/// The demoted node rejects the `WAIT` with which a new client tries that command out, and only its
+/// redirect says where the slot is now.
+#[test]
+#[ignore = "long level"]
+fn new_client_follows_a_failover_before_its_first_write() -> TestResult {
+    let shard = Shard::start(Discovery::Cluster);
+    // The slot map omits a replica that has received nothing.
+    drop(shard.client());
+    let replica: String = shard.successor().query("CLUSTER MYID");
+    for node in [&shard.primary, shard.successor()] {
+        let slots = || format!("{:?}", node.query::<redis::Value>("CLUSTER SLOTS"));
+        eventually("the replica is announced", || slots().contains(&replica));
+    }
+    let client = client_with_long_timeouts(shard.builder());
+    let steps = Arc::new(Barrier::new(2));
+    let (is_first, pause) = (AtomicBool::new(true), steps.clone());
+    let pause_at_first_wait = move |request: &Request| {
+        if request.name() == "WAIT" && is_first.swap(false, SeqCst) {
+            pause.wait();
+            pause.wait();
+        }
+        false
+    };
+    let proxy = &shard.primary.proxy;
+    proxy.always(pause_at_first_wait, Action::DropRequest);
+    let caller = thread::spawn(move || client.mutex("job").try_lock()?.unlock());
+
+    steps.wait();
+    shard.fail_over();
+    shard.demote();
+    for node in [&shard.primary, shard.successor()] {
+        node.proxy.always(named("CLUSTER"), reply_with("-LOADING"));
+    }
+    steps.wait();
+    Ok(join_thread(caller)?)
 }

@@ -18,7 +18,7 @@ use super::{Replicas, State};
 use crate::error::ErrorKind;
 use crate::transport::budget::Budget;
 use crate::transport::connection::{Capability, Connection, Term};
-use crate::transport::failure::Failure;
+use crate::transport::failure::{Cause, Failure};
 use crate::transport::node::optional::{Answer, query_if_allowed};
 use crate::transport::node::pool::{Pool, Pooled};
 use crate::transport::node::{direct, settings};
@@ -99,7 +99,15 @@ impl Replicas {
         }
         let (pool, mut pooled) = checkout()?;
         let ask = || self.ask_primary(pool, &mut pooled, budget);
-        direct::run_idempotent(endpoint, budget, ask)?;
+        if let Err(failure) = direct::run_idempotent(endpoint, budget, ask) {
+            // A demoted primary rejects `WAIT`, which ends the term. Only the write itself gets the
+            // redirect to its successor. If that write succeeds instead, an inquiry makes the survey.
+            let is_demoted = failure.cause == Cause::Disconnected && endpoint.term() != term;
+            if is_demoted && !self.has_one_address() {
+                return Ok(budget);
+            }
+            return Err(failure);
+        }
         drop(pooled);
         self.ensure_counted(budget)
     }
