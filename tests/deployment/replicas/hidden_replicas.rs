@@ -156,3 +156,40 @@ fn attach_replica(primary: &ProxiedServer) -> Server {
     });
     replica
 }
+
+/// The client reconnects only when the old primary has become a replica. Its successor then misses
+/// no replica, and seems to confirm a write that it has never seen.
+#[test]
+#[ignore = "long level"]
+fn new_connection_vouches_for_no_earlier_write() -> TestResult {
+    let shard = Shard::hosted(Info::Hidden, 1);
+    let client = shard.client();
+    let proxy = &shard.primary.proxy;
+    let is_store = |request: &Request| request.runs("value/store");
+    let value = client.shared_value::<u32>("stock");
+    value.set(&1)?;
+    let store = proxy.once(is_store, Action::WithholdReply);
+    let result = thread::scope(|scope| {
+        let update = scope.spawn(|| {
+            value.update(|stock| {
+                *stock = 2;
+                shard.links[0].cut();
+            })
+        });
+        assert!(store.wait_hit(TIMEOUT));
+        // The demotion would fail the brief `WAIT` behind the write.
+        thread::sleep(ms(500));
+        // A connection that has worked, and then breaks, makes the client replace all of them.
+        client.ping().unwrap();
+        let broken = proxy.once(named("PING"), Action::DisconnectBeforeRequest);
+        client.ping().unwrap();
+        assert_eq!(broken.hits(), 1);
+        shard.fail_over();
+        wait_for_replicas(&shard.successor().server, 1);
+        store.remove();
+        update.join().unwrap()
+    });
+    let stored: u32 = shard.successor().query("GET stock");
+    assert_eq!(result.is_ok(), stored == 2, "{result:?}");
+    Ok(())
+}

@@ -91,6 +91,8 @@ struct State {
     counted_in: Option<u64>,
     /// When hidden replicas were first counted, or when a count last missed none of them.
     complete_at: Option<BootTime>,
+    /// When that first happened on the prober's current connection.
+    anchored_at: Option<Instant>,
     /// Every replica has the writes that the primary had confirmed before then.
     acknowledged_until: Option<Instant>,
 }

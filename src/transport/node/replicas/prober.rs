@@ -137,7 +137,7 @@ impl Replicas {
         }
         let connection = pooled.managed.connection()?;
         if let Some(state) = self.state(inquiry.term) {
-            self.check_anchor(&state, connection);
+            self.check_anchor(&state, connection, inquiry.written_at);
         }
         self.primacy.check(inquiry.term)?;
         let probed_at = Instant::now();

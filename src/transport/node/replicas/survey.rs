@@ -229,12 +229,15 @@ impl Replicas {
             return Ok(());
         };
         if state.complete_at.is_none() || count >= state.tally.expected() {
+            if state.complete_at < Some(connection.opened_at()) {
+                state.anchored_at = Some(Instant::now());
+            }
             state.complete_at = Some(self.pool.endpoint().clock.now());
         }
         state.counted_in = Some(self.pool.endpoint().invalidations());
         self.record_listing(&mut state, Listing::counted(count));
         // A write that finds the count done must also find the term ended, if it is going to be.
-        self.check_anchor(&state, connection);
+        self.check_anchor(&state, connection, Instant::now());
         Ok(())
     }
 

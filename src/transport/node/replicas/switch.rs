@@ -77,7 +77,8 @@ impl Replicas {
         }
     }
 
-    /// Ends the term if the prober's `connection` could lead to another server than older ones do.
+    /// Ends the term if the prober's `connection` could lead to another server than the one that had
+    /// applied a write by `written_at`.
     ///
     /// Without a history to compare, this could otherwise happen:
     ///
@@ -87,9 +88,11 @@ impl Replicas {
     /// 4. The old primary is demoted, and acknowledges the probe as its replica. The write is lost.
     ///
     /// A count therefore opens the prober's connection before the first write, and it then sees the
-    /// demotion. A later connection is as good once a count on it has missed no replica.
-    pub(super) fn check_anchor(&self, state: &State, connection: &Connection) {
-        let is_too_new = state.complete_at < Some(connection.opened_at());
+    /// demotion. A later connection is as good once a count on it has missed no replica, but only
+    /// for later writes, because that count may have come after step 4.
+    pub(super) fn check_anchor(&self, state: &State, connection: &Connection, written_at: Instant) {
+        let is_too_new = state.complete_at < Some(connection.opened_at())
+            || state.anchored_at > Some(written_at);
         if self.has_one_address() && state.is_hidden() && is_too_new {
             self.pool.endpoint().begin_term();
         }
