@@ -78,7 +78,9 @@ pub(crate) trait LockStore: CleanupTarget {
     fn release_hazard(&self, keys: &Keys) -> Hazard;
 
     /// Whether the store is still sending requests for callers that have already returned.
-    fn has_pending(&self) -> bool;
+    fn has_pending(&self) -> bool {
+        false
+    }
 }
 
 /// One attempt to acquire a lock.
@@ -126,9 +128,13 @@ pub(crate) trait Acquirer<S: AcquireSpec> {
     fn prepare_to_block(&mut self, keys: &Keys, budget: Budget) -> bool;
 
     /// Whether a refused attempt needs a rollback even if it has not joined the queue.
-    fn refusal_needs_rollback(&self) -> bool;
+    fn refusal_needs_rollback(&self) -> bool {
+        false
+    }
 
     /// Returns when a caller that does not wait should try again, if nobody has won the last
-    /// attempt.
-    fn retry_in(&self) -> Option<Duration>;
+    /// attempt. One node cannot split its vote.
+    fn retry_in(&self) -> Option<Duration> {
+        None
+    }
 }

@@ -74,7 +74,8 @@ impl Expected {
 
 pub(crate) struct Transaction<'a> {
     fences: Vec<Fence>,
-    expected: Option<&'a Expected>,
+    /// Makes the commit depend on a shared value too.
+    pub(crate) expected: Option<&'a Expected>,
     pipeline: &'a Pipeline,
 }
 
@@ -88,11 +89,6 @@ impl<'a> Transaction<'a> {
             expected: None,
             pipeline,
         })
-    }
-
-    /// Makes the commit depend on a shared value too.
-    pub(crate) fn expecting(self, expected: Option<&'a Expected>) -> Self {
-        Self { expected, ..self }
     }
 
     /// Converts the results of a successful `EXEC` as `Pipeline::query` would.

@@ -1,7 +1,6 @@
 //! The attempts of one call to acquire a lock from its primary.
 
 use std::mem;
-use std::time::Duration;
 
 use crate::backend::store::{Acquirer, Attempt, AttemptResult};
 use crate::error::Delivery;
@@ -62,14 +61,5 @@ impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
         let connection = node.and_then(|node| node.blocking_connection(budget)?.open(budget));
         self.blocking = connection.map(Box::new);
         self.blocking.is_some()
-    }
-
-    fn refusal_needs_rollback(&self) -> bool {
-        false
-    }
-
-    /// One node cannot split its vote.
-    fn retry_in(&self) -> Option<Duration> {
-        None
     }
 }

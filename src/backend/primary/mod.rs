@@ -150,10 +150,6 @@ impl LockStore for PrimaryStore {
             _ => Hazard::None,
         }
     }
-
-    fn has_pending(&self) -> bool {
-        false
-    }
 }
 
 impl CleanupTarget for PrimaryStore {
@@ -199,7 +195,7 @@ impl CleanupTarget for PrimaryStore {
                 .cached_primary(&**cleanup.keys())
                 .is_some_and(|node| node.awaits_replicas())
         };
-        if self.primaries.fails_over() || is_replicated() {
+        if self.kind() != TopologyKind::Standalone || is_replicated() {
             return Hazard::Failover;
         }
         match cleanup {

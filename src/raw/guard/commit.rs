@@ -64,7 +64,8 @@ fn commit<T: FromRedisValue>(
         keys: lease.keys().clone(),
         owner: lease.state.owner(),
     });
-    let transaction = Transaction::new(fences.collect(), pipeline)?.expecting(expected);
+    let mut transaction = Transaction::new(fences.collect(), pipeline)?;
+    transaction.expected = expected;
     let backend = first.backend()?;
     let primaries = backend.primaries().map_err(|_| {
         let message = "Redlock does not support transactions";

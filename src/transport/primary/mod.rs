@@ -125,11 +125,6 @@ impl Primaries {
         }
     }
 
-    /// Whether this client would follow a failover.
-    pub(crate) fn fails_over(&self) -> bool {
-        !matches!(self, Self::Standalone(_))
-    }
-
     pub(crate) fn ping(&self, budget: Budget) -> Result<Duration, Failure> {
         // On a cluster, the empty key selects slot 0.
         let route = self.route("", Routing::DEFAULT, budget)?;
