@@ -168,7 +168,7 @@ impl RawGuard {
         }
     }
 
-    /// Tells the watchdog to stop, and returns it if it has been spawned. The lease goes on.
+    /// Tells the watchdog to stop, and returns it if it has been spawned. The lease continues.
     fn stop_watchdog(&self) -> Option<Watchdog> {
         self.held.as_ref().and_then(|(slot, _)| slot.stop())
     }

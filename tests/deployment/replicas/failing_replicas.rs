@@ -285,7 +285,7 @@ fn serial_idle_client_stops_probing_for_a_removed_replica() {
                 .query(&format!("CLUSTER FORGET {}", id.unwrap())),
             OneAddress => {}
         }
-        eventually_within(secs(100), "the client is silent", || {
+        eventually_within(secs(100), "the client is idle", || {
             shard.primary.proxy.reset_counts();
             thread::sleep(secs(5));
             shard.count(|_| true) == 0

@@ -160,7 +160,7 @@ fn extension_counts_from_the_end_of_its_hold() -> TestResult {
     Ok(())
 }
 
-/// Otherwise, each would pause in turn, while it has the lock.
+/// Otherwise, each would pause in turn, while it holds the lock.
 #[rstest]
 #[ignore = "long level"]
 fn queue_pauses_once_for_a_dead_replica(

@@ -131,7 +131,7 @@ fn multiplexed(shard: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
     }))
 }
 
-/// Another library has the lock, and does not announce its release.
+/// Another library holds the lock, and does not announce its release.
 fn poll(shard: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
     let client = warm_client(builder)?;
     set_foreign_lock(&mut shard.primary.connection(), LOCK, LONG_TTL);
