@@ -12,9 +12,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Select, never};
 
-use super::deadline::Deadline;
+use super::deadline::{Action, Deadline, Setback, WaitState};
 use super::last_seen::{LastSeen, MissingTtls, Obstacle, Sightings};
-use super::wait_state::{Action, Setback, WaitState};
 use crate::error::{Delivery, Error, ErrorKind, Result};
 use crate::options::LeasePolicy;
 use crate::protocol::{Keys, Mode};

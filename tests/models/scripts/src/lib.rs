@@ -26,6 +26,3 @@ mod simulation;
 #[allow(dead_code)]
 #[path = "../../../../src/timing.rs"]
 mod timing;
-#[allow(dead_code)]
-#[path = "../../../../src/raw/acquire/wait_state.rs"]
-mod wait_state;

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use super::{EXTENDED_TTL, Kind, Request, SHORT_TTL, Simulation};
-use crate::deadline::Deadline;
+use crate::deadline::{Action, Deadline, Setback, WaitState};
 use crate::redis::{Reply, Result};
-use crate::wait_state::{Action, Setback, WaitState};
 
 /// Each local handoff consumes a fencing token without contacting the server.
 const MAX_LOCAL_HANDOFFS: i64 = 31;
