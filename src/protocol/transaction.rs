@@ -8,8 +8,9 @@
 //! unfenced. Probing with `MULTI` and `DISCARD` would not prevent that, because the real `MULTI`
 //! could still fail a round trip later.
 //!
-//! Commands that only read do no harm if they run without the lock, so they can be sent together
-//! with the first half. The client discards their results unless the fences hold.
+//! Commands that only read do no harm if they run without the lock, so they can be sent ahead of
+//! the first half, in the same round trip. The client discards their results unless the fences
+//! hold.
 
 use std::any::type_name;
 use std::sync::Arc;

@@ -36,6 +36,9 @@ use crate::transport::failure::{Cause, Failure, Limit};
 use crate::util::clock::BootTime;
 use crate::util::counter::{Counted, Counter};
 
+/// For how long a commit may [resume](Connection::resume) an open transaction.
+const MAX_OPEN_TIME: Duration = Duration::from_millis(100);
+
 /// An authenticated socket. Once it is [broken](Self::is_broken), it sends nothing more.
 pub(crate) struct Connection {
     endpoint: Arc<Endpoint>,
@@ -56,6 +59,14 @@ pub(crate) struct Connection {
     abandoned: VecDeque<Instant>,
     /// Whether the reply to the [`role`] check precedes all others.
     awaits_role: bool,
+    /// Set while the socket waits inside a `MULTI`. Any request first ends that.
+    open_transaction: Option<OpenTransaction>,
+}
+
+/// The first half of a transaction, which the server has answered, and which ends with `MULTI`.
+pub(crate) struct OpenTransaction {
+    pub(crate) request: Vec<u8>,
+    pub(crate) replies: Vec<Value>,
 }
 
 impl Connection {
@@ -100,6 +111,7 @@ impl Connection {
             sent_at: None,
             abandoned: VecDeque::new(),
             awaits_role: false,
+            open_transaction: None,
         };
         if endpoint.checks_role && connection.has(Capability::Hello) != Some(false) {
             connection.awaits_role = true;
@@ -311,6 +323,26 @@ impl Connection {
         }
     }
 
+    /// Leaves the socket inside the `MULTI` of `transaction`, for a commit that may follow.
+    pub(crate) fn leave_open(&mut self, transaction: OpenTransaction) {
+        self.open_transaction = Some(transaction);
+    }
+
+    /// Takes over the open transaction if it `suits` the caller, who then has to end it. Returns
+    /// whether it has.
+    ///
+    /// The first half also shows that the socket works. An `EXEC` on one that has died since would
+    /// be indeterminate, so this does not trust an old reply.
+    pub(crate) fn resume(&mut self, suits: impl FnOnce(&OpenTransaction) -> bool) -> bool {
+        let can_resume = self.open_transaction.as_ref().is_some_and(suits)
+            && self.received_at().elapsed() < MAX_OPEN_TIME
+            && !self.has_hung_up();
+        if can_resume {
+            self.open_transaction = None;
+        }
+        can_resume
+    }
+
     /// Ends all use of the socket. Its descriptor is closed once the connection is dropped, or is
     /// returned to its pool.
     pub(crate) fn close(&mut self) {
@@ -393,9 +425,16 @@ impl Connection {
         if self.is_broken {
             return Err(Failure::closed(&self.address()).with_delivery(Delivery::NotApplied));
         }
-        self.socket
-            .send(request)
-            .map_err(|error| self.handle_error(error))
+        let sent = if self.open_transaction.take().is_some() {
+            // An ACL may deny `DISCARD`, but this socket has just used `EXEC`. That ends the `MULTI`
+            // and the `WATCH` even if the server rejects it, so its reply does not matter.
+            self.abandoned.push_back(Instant::now());
+            let exec = redis::cmd("EXEC").get_packed_command();
+            self.socket.send(&[&exec, request].concat())
+        } else {
+            self.socket.send(request)
+        };
+        sent.map_err(|error| self.handle_error(error))
     }
 
     /// Reads one reply. An error reply is returned as a value.

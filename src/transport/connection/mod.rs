@@ -30,7 +30,7 @@ pub use credentials::Credentials;
 pub(super) use credentials::CredentialsProvider;
 pub(super) use endpoint::Endpoint;
 pub(super) use endpoint::{join_addresses, parse_voters};
-pub(super) use established::Connection;
+pub(super) use established::{Connection, OpenTransaction};
 pub(super) use lineage::Term;
 pub use managed::{ConnectionManager, ManagedConnection};
 pub(super) use tls::Tls;

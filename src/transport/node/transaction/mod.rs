@@ -5,9 +5,12 @@
 //! contains those commands and `EXEC`, and is sent at most once. A read may [combine](RoundTrips)
 //! the two.
 //!
-//! `WATCH` and `MULTI` belong to the socket, so both round trips have to use the same one, and it
-//! must not return to the pool in between. If it went back inside a `MULTI`, the server would queue
-//! the next caller's script instead of running it.
+//! `WATCH` and `MULTI` belong to the socket, so both round trips have to use the same one.
+//!
+//! A write often follows a read. A read therefore checks its conditions last, and returns its socket
+//! to the pool inside the `MULTI`. A write with the same conditions that gets this socket skips its
+//! first round trip. That is as safe as making it, because the `WATCH` has been in force ever since
+//! the check. The socket is not reserved for that write, or slow callers would starve the pool.
 
 mod replies;
 mod watch;
@@ -16,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use self::replies::Commit;
-use self::replies::{check_conditions, interpret_commit};
+use self::replies::{check_accepted, check_conditions, interpret_commit};
 pub(super) use self::watch::honors_watch;
 use super::confirmation::{Operation, Reply, Stakes};
 use super::hold::Hold;
@@ -27,7 +30,7 @@ use super::{Node, direct, overflow, preparation};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::timing::MAX_REPLICA_HOLD;
 use crate::transport::command::Watched;
-use crate::transport::connection::Connection;
+use crate::transport::connection::{Capability, Connection, OpenTransaction};
 use crate::transport::{Budget, Failure, Scope};
 
 /// Returns how long the caller still waits for an `EXEC` that has been sent. A cancellation can
@@ -192,6 +195,14 @@ fn prepare(
         commands.add_command(question());
     }
     transaction.prepare(&mut commands);
+    // The same request can ask about another holder, so the replies have to be judged again.
+    let suits = |open: &OpenTransaction| {
+        open.request == commands.get_packed_pipeline()
+            && transaction.unmet_condition(&open.replies).is_none()
+    };
+    if connection.resume(suits) {
+        return Ok(None);
+    }
     let mut replies = connection.send_pipeline(&commands, budget)?;
     if has_survey {
         replicas.record_answer(connection.term(), Some(&replies.remove(0)));
@@ -199,22 +210,38 @@ fn prepare(
     check_conditions(connection, transaction, &replies)
 }
 
-/// Makes both round trips as one.
+/// Makes both round trips as one, in reverse order. An owner never gets back a lock that it has
+/// lost, so a fence that holds after the read has also held during it.
 fn read(
     connection: &mut Connection,
     transaction: &dyn Watched,
     budget: Budget,
 ) -> Result<Outcome, Failure> {
     assert!(transaction.is_read(), "a write must wait for its fences");
+    let mut first_half = redis::pipe();
+    transaction.prepare(&mut first_half);
+    // Only a client that writes finds this out. Without it, there is nothing to stay open for.
+    let stays_open = connection.has(Capability::Watch) == Some(true);
+
     let mut commands = redis::pipe();
+    transaction.commit(commands.cmd("MULTI"));
+    let read_len = commands.len();
     transaction.prepare(&mut commands);
-    let first_half = commands.len();
-    transaction.commit(&mut commands);
-    let mut replies = connection.send_pipeline(&commands, budget)?;
-    let second_half = replies.split_off(first_half);
+    if !stays_open {
+        commands.cmd("EXEC");
+    }
+    let mut results = connection.send_pipeline(&commands, budget)?;
+    let mut replies = results.split_off(read_len);
+    replies.truncate(first_half.len());
+
+    check_accepted(connection, transaction, &[results.remove(0)])?;
     let refusal = check_conditions(connection, transaction, &replies)?;
     // This comes first, because a proxy that drops commands may misreport the fences too.
-    let commit = interpret_commit(connection, transaction, second_half)?;
+    let commit = interpret_commit(connection, transaction, results)?;
+    if stays_open {
+        let request = first_half.get_packed_pipeline();
+        connection.leave_open(OpenTransaction { request, replies });
+    }
     Ok((refusal.unwrap_or(commit), None))
 }
 

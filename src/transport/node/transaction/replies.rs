@@ -84,6 +84,16 @@ pub(super) fn check_conditions(
     transaction: &dyn Watched,
     replies: &[Value],
 ) -> Result<Option<Commit>, Failure> {
+    check_accepted(connection, transaction, replies)?;
+    Ok(transaction.unmet_condition(replies).map(Commit::Unmet))
+}
+
+/// Fails if the server has rejected one of the commands that surround those of the application.
+pub(super) fn check_accepted(
+    connection: &mut Connection,
+    transaction: &dyn Watched,
+    replies: &[Value],
+) -> Result<(), Failure> {
     for reply in replies {
         // A lock key of the wrong type is simply not held.
         if let Value::ServerError(error) = reply
@@ -96,7 +106,7 @@ pub(super) fn check_conditions(
             ));
         }
     }
-    Ok(transaction.unmet_condition(replies).map(Commit::Unmet))
+    Ok(())
 }
 
 /// Classifies an error reply that prevented a commit under the lock with `keys`.
