@@ -69,7 +69,7 @@ pub(crate) struct StoredValue {
     /// The key's `PTTL`, which is -1 without an expiry, and -2 if there is no key.
     pub(crate) pttl: i64,
     /// `None` if it is longer than the reader has asked for.
-    pub(crate) data: Option<Vec<u8>>,
+    pub(crate) data: Option<Arc<Vec<u8>>>,
 }
 
 /// Omits the data, which may be secret.
@@ -212,7 +212,7 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                 value: match next() {
                     Value::Int(pttl) => Some(StoredValue {
                         pttl,
-                        data: from_redis_value(next())?,
+                        data: from_redis_value::<Option<Vec<u8>>>(next())?.map(Arc::new),
                     }),
                     _ => None,
                 },

@@ -79,16 +79,18 @@ impl Expiry {
 }
 
 impl Change {
+    /// Returns how many bytes it writes.
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::Set { json, .. } => json.len(),
+            Self::Delete => 0,
+        }
+    }
+
     /// Whether [`Store`] can make this change to the `expected` value.
     pub(crate) fn fits_in_script(&self, expected: Option<&Expected>) -> bool {
-        let new = match self {
-            Self::Set { json, .. } => Some(json),
-            Self::Delete => None,
-        };
         let old = expected.and_then(|expected| expected.data.as_ref());
-        new.into_iter()
-            .chain(old)
-            .all(|json| json.len() <= MAX_INLINE_LEN)
+        self.len() <= MAX_INLINE_LEN && old.is_none_or(|old| old.len() <= MAX_INLINE_LEN)
     }
 
     /// Returns the same change for a transaction. Its one reply is `true` if a deleted value existed.
@@ -121,9 +123,15 @@ pub(crate) struct Store {
     pub(crate) change: Change,
     /// `None` if the change does not depend on the old value.
     pub(crate) expected: Option<Expected>,
+    /// How many local handoffs have preceded it. The threads of a turn share their owner ID.
+    pub(crate) place: u32,
+    /// The place of an unconfirmed store that has to precede it.
+    pub(crate) after: Option<u32>,
+    /// Unset if the next thread is going to take the lock over.
+    pub(crate) releases: bool,
     /// Set while a cluster migrates the slot, when a script can use only keys that exist. It then
-    /// leaves no receipt either.
-    pub(crate) keeps_lock: bool,
+    /// neither releases the lock nor leaves a receipt.
+    pub(crate) is_migrating: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,6 +145,8 @@ pub(crate) enum StoreReply {
     Mutex,
     /// The key does not hold the expected value.
     Changed,
+    /// The store that has to precede this one has not been applied.
+    Early,
     NotHeld,
 }
 
@@ -152,6 +162,7 @@ impl FromRedisValue for StoreReply {
         match word(&value) {
             Some(b"mutex") => Ok(Self::Mutex),
             Some(b"changed") => Ok(Self::Changed),
+            Some(b"early") => Ok(Self::Early),
             Some(b"not_held") => Ok(Self::NotHeld),
             _ => Err("unknown status".into()),
         }
@@ -168,14 +179,17 @@ impl Command for Store {
     fn invocation(&self) -> Invocation {
         let mut keys = self.keys.all();
         keys.insert(0, &self.key);
-        if self.keeps_lock {
+        if self.is_migrating {
             keys.truncate(2);
         }
         let client = &self.client[self.client.len() - CLIENT_ID_LEN..];
         let call = lua::VALUE_STORE
             .with_keys(&keys)
             .arg(self.owner)
-            .arg(client);
+            .arg(client)
+            .arg(self.place)
+            .optional_arg(self.after)
+            .arg(self.releases);
         let call = match &self.expected {
             Some(expected) => call.arg(digest(expected)).arg(expected.may_be_missing()),
             None => call.arg("none").arg(false),
@@ -186,12 +200,13 @@ impl Command for Store {
         }
     }
 
-    /// It writes only while its owner holds the lock, and no other change has that owner ID. But
-    /// without a receipt, a second deletion would report that there was no value.
+    /// It writes only while its owner holds the lock, and no other change has that owner ID and
+    /// place. But without a receipt, a second deletion would report that there was no value. And a
+    /// store that comes `after` another is resent only once that one has a result.
     fn policy(&self) -> Policy {
         Policy {
             replicas: Scope::All,
-            is_retry_safe: !self.keeps_lock,
+            is_retry_safe: !self.is_migrating && self.after.is_none(),
             is_all_or_nothing: true,
             is_durable: true,
             ..Policy::IDEMPOTENT

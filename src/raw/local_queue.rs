@@ -315,6 +315,17 @@ impl Turn {
 }
 
 impl QueueHead {
+    /// Whether [`try_hand_off`](Self::try_hand_off) would succeed now.
+    #[cfg(feature = "serde")]
+    pub(super) fn has_successor(&self, options: &LeaseOptions) -> bool {
+        let Some(queues) = &self.queues else {
+            return false;
+        };
+        let queues = queues.0.lock();
+        let next = queues[&self.key].waiters.front();
+        next.is_some_and(|next| next.options == *options)
+    }
+
     /// Passes this position and the lock to the oldest thread, if that asked for the same
     /// `options`. Returns whether it did.
     ///

@@ -7,8 +7,9 @@
 //! | `guard` | [`RawGuard`] joins the watchdog and releases the lock |
 //!
 //! The files next to this one hold what the phases share: the `client`, the `request` and its
-//! result, and the process-local tables in `local_queue` and `deadlock`. An `exit` cuts all three
-//! phases short, which they learn from the `exit_state`.
+//! result, and the process-local tables in `local_queue` and `deadlock`. In a `value_turn`, several
+//! threads share one grant of a shared value. An `exit` cuts all three phases short, which they
+//! learn from the `exit_state`.
 //!
 //! Imports run one way: from `acquire` and `exit` to `guard`, `client`, `lease`, and then the
 //! remaining files. Every request to a server goes through [`backend`](crate::backend).
@@ -40,8 +41,8 @@
 //! 2. The `registrations` of a lease.
 //! 3. The local queues, the wait-for graph or the table of reentrant guards, one at a time.
 //! 4. Leaves, under which no other mutex of a lock is taken: `renewal_failure`, `unrepaired`,
-//!    `unreported_loss`, `unshortened`, `spawn_error`, a `Signal`, the `LeaseRegistry`, the metrics
-//!    and the thread count of a `Worker`.
+//!    `unreported_loss`, `unshortened`, `spawn_error`, a `Signal`, the `fate` of a store, the
+//!    `LeaseRegistry`, the metrics and the thread count of a `Worker`.
 
 mod acquire;
 mod client;
@@ -52,6 +53,7 @@ mod guard;
 mod lease;
 mod local_queue;
 mod request;
+mod value_turn;
 
 pub(crate) use acquire::RawLock;
 pub(crate) use acquire::any::lock_any;
@@ -66,3 +68,5 @@ pub use lease::Lease;
 pub(crate) use lease::Starter;
 pub(crate) use request::Queueing;
 pub use request::{Admission, Predecessor};
+#[cfg(feature = "serde")]
+pub(crate) use value_turn::Reading;

@@ -7,10 +7,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::value_turn::ValueTurn;
 use crate::fencing::FencingToken;
 use crate::options::{LeaseOptions, LeasePolicy};
 use crate::participant::Participant;
-use crate::protocol::{Crash, Holder, Keys, LockKind, Mode, RenewalPlan, StoredValue};
+use crate::protocol::{Crash, Holder, Keys, LockKind, Mode, RenewalPlan};
 use crate::util::clock::BootTime;
 
 /// Which lock to acquire, and how to hold it.
@@ -74,7 +75,7 @@ pub(crate) enum Queueing {
 }
 
 /// A successful acquire, from the server or through a local handoff.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Acquisition {
     pub(crate) holder: Holder,
     pub(crate) previous_crash: Option<Crash>,
@@ -88,9 +89,8 @@ pub(crate) struct Acquisition {
     pub(super) deadline: BootTime,
     /// Number of local handoffs since the server granted the lock.
     pub(super) handoffs: u32,
-    /// A shared value, if it has come with the grant.
-    #[cfg_attr(not(feature = "serde"), allow(dead_code))]
-    pub(super) value: Option<StoredValue>,
+    /// What comes with the lock of a shared value. The guard takes it.
+    pub(super) turn: ValueTurn,
 }
 
 /// How the previous holder of a lock left its critical section.

@@ -23,8 +23,9 @@ use super::deadlock;
 use super::lease::{HeldLease, Lease, LeaseState, Registrations, Watchdog, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
+use super::value_turn::{Fate, ValueTurn};
 use crate::backend::{FollowUp, Hazard};
-use crate::error::{Delivery, LossReason, Result};
+use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Crash, Downgrade, Holder, Mode, Outcome, Owner, Rollback};
 use crate::telemetry::EventKind;
 use crate::transport::Hold;
@@ -38,6 +39,7 @@ pub(crate) struct RawGuard {
     held: Option<(Arc<WatchdogSlot>, Option<Counted>)>,
     /// A panic that began before the acquire did not interrupt the critical section.
     was_panicking: bool,
+    turn: ValueTurn,
 }
 
 impl RawGuard {
@@ -45,12 +47,13 @@ impl RawGuard {
     pub(super) fn new(
         client: &ClientHandle,
         request: AcquireRequest,
-        acquisition: Acquisition,
+        mut acquisition: Acquisition,
         queue_head: Option<QueueHead>,
         ended: Arc<Signal>,
         waited: Duration,
     ) -> Self {
         let context = client.context.clone();
+        let turn = mem::take(&mut acquisition.turn);
         let state = Arc::new(LeaseState::new(context, request, acquisition, ended));
         let mode = state.request.mode;
         // A permit does not belong to a thread.
@@ -74,6 +77,7 @@ impl RawGuard {
             client: client.clone(),
             held: Some((watchdog, place)),
             was_panicking: thread::panicking(),
+            turn,
         }
     }
 
@@ -143,8 +147,10 @@ impl RawGuard {
     /// has ended, so it does not matter if the lease expires after this.
     ///
     /// This sends nothing. If the starter is renewing in place of the watchdog, it first waits for
-    /// that renewal, which only the renewal's own timeouts limit.
+    /// that renewal, which only the renewal's own timeouts limit. It also waits for the earlier
+    /// stores of its turn, which need the lock for their retries.
     fn end(&mut self, reason: LossReason, command: Cleanup) -> PendingRelease<'_> {
+        let _ = self.await_earlier();
         // An exit waits for the release, which makes it unnecessary to shorten the lease. The
         // release is counted first, or the exit could find nothing unfinished in between.
         let unfinished = self.client.context.exit.unfinished.add();
@@ -162,9 +168,28 @@ impl RawGuard {
             lease: &self.lease,
             command,
             ended: self.lease.state.finish(reason),
+            stage: self.turn.stage,
             watchdog,
             unfinished,
             departure: Departure::new(&self.client),
+        }
+    }
+
+    /// Blocks until the earlier stores of the [turn](super::value_turn) have a fate. Fails if the
+    /// value that has come with the lock is not known to be stored.
+    pub(crate) fn await_earlier(&mut self) -> Result<()> {
+        // After a fork, their threads do not exist.
+        if self.client.context.is_forked() {
+            return self.lease.check_promptly();
+        }
+        match self.turn.await_earlier() {
+            Fate::Stored => Ok(()),
+            Fate::Failed => {
+                let message = "the update that this one was based on has failed, so nothing was \
+                               written";
+                Err(Error::new(ErrorKind::Changed, message).about(self.lease.subject()))
+            }
+            Fate::Lost(reason) => Err(self.lease.state.lose(reason)),
         }
     }
 
@@ -232,7 +257,7 @@ impl RawGuard {
             previous_crash: None,
             was_contended: false,
             deadline: state.deadline.get(),
-            value: None,
+            turn: ValueTurn::default(),
             ..state.acquisition
         };
         let ended = Arc::default();

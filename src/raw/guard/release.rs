@@ -7,7 +7,7 @@
 //!    failover could undo, to the background worker.
 //! 4. In its [`Departure`], the client's last guard waits for that worker.
 
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use crate::backend::{FollowUp, Hazard, Origin, follow_up};
@@ -20,6 +20,7 @@ use crate::raw::exit_state::Unfinished;
 use crate::raw::lease::{Lease, LeaseState, Watchdog};
 use crate::raw::local_queue::QueueHead;
 use crate::raw::request::Acquisition;
+use crate::raw::value_turn::{Stage, ValueTurn};
 use crate::telemetry::EventKind;
 use crate::timing::{MAX_HANDOFFS, MAX_VERDICT_WAIT, cap, earliest};
 use crate::transport::{Budget, Cause, Failure, PendingReply, Pipeline};
@@ -36,6 +37,7 @@ pub(in crate::raw) struct PendingRelease<'a> {
     /// The next thread waits until this is dropped, so that its acquire does not overtake the
     /// release and find the lock busy.
     pub(super) ended: Result<Option<QueueHead>>,
+    pub(super) stage: Stage,
     /// `None` once it has been joined.
     pub(super) watchdog: Option<Watchdog>,
     pub(super) unfinished: Unfinished,
@@ -126,6 +128,8 @@ impl<'a> PendingRelease<'a> {
         }
 
         let result = match self.join_watchdog(budget.io_timeout()) {
+            // The lock is a later thread's to release.
+            _ if self.stage == Stage::HandedOff => Ok(Ownership::Held),
             Err(failure) => Err(failure),
             Ok(()) if self.try_hand_off() => Ok(Ownership::Held),
             Ok(()) if budget.remaining().is_zero() => Err(self.unresponsive()),
@@ -317,31 +321,41 @@ impl PendingRelease<'_> {
             return false;
         };
         let lease = &self.lease.state;
-        if !can_hand_off(lease, self.client.settings.local_handoff) {
-            return false;
-        }
-        let previous = &lease.acquisition;
-        head.try_hand_off(&lease.request.options, |identity| Acquisition {
-            holder: Holder {
-                // The server leaves a gap after each token, with room for `MAX_HANDOFFS` of these.
-                fencing_token: FencingToken::new(previous.holder.fencing_token.get() + 1),
-                owner: previous.holder.owner,
-                identity,
-            },
-            // No release records this on the server, so the next thread is told directly.
-            previous_crash: release.outcome.crash().cloned(),
-            was_contended: true,
-            deadline: lease.deadline.get(),
-            handoffs: previous.handoffs + 1,
-            value: None,
-            ..*previous
-        })
+        // No release records a crash on the server, so the next thread is told directly.
+        let crash = release.outcome.crash().cloned();
+        self.stage == Stage::Open
+            && can_hand_off(lease, self.client.settings.local_handoff)
+            && hand_off(head, lease, crash, ValueTurn::default())
     }
+}
+
+/// Passes `lease` to the oldest thread behind `head`. Returns whether there was one to take it.
+pub(super) fn hand_off(
+    head: &mut QueueHead,
+    lease: &LeaseState,
+    previous_crash: Option<Crash>,
+    turn: ValueTurn,
+) -> bool {
+    let previous = &lease.acquisition;
+    head.try_hand_off(&lease.request.options, |identity| Acquisition {
+        holder: Holder {
+            // The server leaves a gap after each token, with room for `MAX_HANDOFFS` of these.
+            fencing_token: FencingToken::new(previous.holder.fencing_token.get() + 1),
+            owner: previous.holder.owner,
+            identity,
+        },
+        previous_crash,
+        was_contended: true,
+        deadline: lease.deadline.get(),
+        handoffs: previous.handoffs + 1,
+        turn,
+        ..*previous
+    })
 }
 
 /// Whether `lease` is as good as a new one to the next thread. The server must have granted the
 /// lock less than `window` ago, so that other clients get their turn.
-fn can_hand_off(lease: &LeaseState, window: Duration) -> bool {
+pub(super) fn can_hand_off(lease: &LeaseState, window: Duration) -> bool {
     let options = &lease.request.options;
     let acquisition = &lease.acquisition;
     // A fixed lease or a maximum hold time counts from the grant, so part of it is used up.
@@ -352,10 +366,6 @@ fn can_hand_off(lease: &LeaseState, window: Duration) -> bool {
     else {
         return false;
     };
-    // A copy of that script may still be in flight, and only the owner ID fences it.
-    if lease.has_sent_store.load(Relaxed) {
-        return false;
-    }
     // A cooldown is enforced by the server, which needs a release to start it.
     if options.hold_at_least.is_some() {
         return false;

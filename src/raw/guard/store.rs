@@ -7,32 +7,35 @@
 //! |---|---|---|
 //! | Have certainly not run, as on a full server | A new watchdog renews the lease | An outage |
 //! | May have run | Nothing does, because the script's own release would look like a loss | The rest of the lease, but at least one I/O timeout |
+//!
+//! If other threads are waiting, the first attempt may overlap with their stores, as
+//! [`value_turn`](crate::raw::value_turn) explains. No retry does.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::RawGuard;
 use super::commit::{Retries, end_leases};
-use super::release::interpret;
+use super::release::{can_hand_off, hand_off, interpret};
 use crate::backend::{Backend, Hazard};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{
-    Change, Expected, Owner, Ownership, Store, StoreReply, StoredValue, holder_beside,
-    mutex_conflict,
+    Change, Expected, Owner, Ownership, Store, StoreReply, holder_beside, mutex_conflict,
 };
-use crate::transport::{Budget, Cause, Command, Failure, Subscriber};
+use crate::raw::value_turn::{Fate, Reading, Stage, ValueTurn};
+use crate::transport::{Budget, Cause, Command, Failure, Pipeline, Subscriber};
+use crate::util::clock::BootTime;
 
 impl RawGuard {
-    /// Returns the shared value, if it has come with the grant.
-    pub(crate) fn granted_value(&self) -> Option<&StoredValue> {
-        self.lease.state.acquisition.value.as_ref()
-    }
-
-    /// Returns the time since the request that the server has granted was sent.
-    pub(crate) fn age_of_request(&self) -> Duration {
-        let state = &self.lease.state;
-        state.context.clock.now().since(state.acquisition.sent_at)
+    /// Returns the shared value, if it has come with the lock and is recent enough for a call that
+    /// `began_at` that time. Otherwise, this waits until no earlier store can change it any longer.
+    pub(crate) fn take_reading(&mut self, began_at: BootTime) -> Option<Reading> {
+        let reading = self.turn.take_reading(began_at);
+        if reading.is_none() {
+            // A loss shows at the next use of the lease, and no other failure matters.
+            let _ = self.await_earlier();
+        }
+        reading
     }
 
     /// Whether [`check_shard`](Self::check_shard) could fail.
@@ -61,51 +64,177 @@ impl RawGuard {
         Err(Error::new(ErrorKind::Unsupported, message).with_hint(hint))
     }
 
-    /// Applies `change` to the shared value at `key` if that is as `expected`, and releases the
-    /// lock. Returns whether a deleted value existed.
+    /// Ends an update that writes nothing, and offers what it has read to the `next` thread. Fails
+    /// if that value is not known to be stored.
+    pub(crate) fn leave_unchanged(mut self, next: Option<Reading>) -> Result<()> {
+        let lease = self.lease.clone();
+        if let Some(reading) = next
+            && lease.is_held()
+            && self.has_successor()
+            && self.join_watchdog().is_ok()
+        {
+            self.pass_on(self.turn.after_read(reading));
+        }
+        let result = self.await_earlier();
+        if self.held.is_some() && self.turn.stage == Stage::HandedOff {
+            self.conclude_release();
+        }
+        drop(self);
+        lease.delay_error(result)
+    }
+
+    /// Applies `change` to the shared value at `key` if that is as `expected`. Releases the lock,
+    /// or hands it off with the `next` value. Returns whether a deleted value existed.
     pub(crate) fn store(
-        self,
+        mut self,
         key: Arc<str>,
         change: Change,
         expected: Option<Expected>,
+        next: Option<Reading>,
     ) -> Result<bool> {
         let lease = self.lease.clone();
-        let command = Store {
+        let mut command = Store {
             keys: lease.keys().clone(),
             owner: lease.state.owner(),
             client: self.client.backend.subscription.channel(),
             key,
             change,
             expected,
-            keeps_lock: false,
+            place: lease.state.acquisition.handoffs,
+            after: None,
+            releases: true,
+            is_migrating: false,
         };
-        lease.state.has_sent_store.store(true, Ordering::Relaxed);
-        let result = self.store_and_release(command);
-        lease.delay_error(result.map_err(|error| error.or_about(lease.subject())))
-    }
-
-    /// Unless the script has released the lock, dropping the guard does.
-    fn store_and_release(mut self, mut command: Store) -> Result<bool> {
-        match self.send_store(&mut command)? {
-            StoreReply::Stored {
+        let error = match self.send_in_turn(&mut command, next) {
+            Ok(StoreReply::Stored {
                 existed,
                 is_released,
-            } => {
-                if is_released {
-                    self.conclude_release();
-                }
-                Ok(existed)
+            }) => {
+                self.finish_stored(is_released);
+                return Ok(existed);
             }
-            StoreReply::Mutex => Err(mutex_conflict(&command.key)),
-            StoreReply::Changed => Err(Expected::unmet()),
-            StoreReply::NotHeld => {
-                self.lease.check_promptly()?;
-                Err(self.lease.state.lose(LossReason::Revoked))
-            }
+            Ok(StoreReply::Mutex) => mutex_conflict(&command.key),
+            Ok(StoreReply::Changed | StoreReply::Early) => Expected::unmet(),
+            Ok(StoreReply::NotHeld) => match lease.check_promptly() {
+                Ok(()) => lease.state.lose(LossReason::Revoked),
+                Err(loss) => loss,
+            },
+            Err(error) => error,
+        };
+        self.finish_failed();
+        lease.delay_error(Err(error.or_about(lease.subject())))
+    }
+
+    /// Ends the guard after its store. If the script has kept the lock for nobody, this releases it.
+    fn finish_stored(mut self, is_released: bool) {
+        // The earlier stores have been applied, whatever their own threads find out.
+        self.turn.await_earlier();
+        if let Some(own) = self.turn.take_own() {
+            own.decide(Fate::Stored);
+        }
+        if is_released || self.turn.stage == Stage::HandedOff {
+            self.conclude_release();
         }
     }
 
-    /// Ends the lease, whose lock the script has released.
+    /// Ends the guard after its store has failed. The fate comes last, because ending the guard is
+    /// what waits for the earlier stores, and joins the watchdog.
+    fn finish_failed(mut self) {
+        let lease = self.lease.clone();
+        let Some(own) = self.turn.take_own() else {
+            return;
+        };
+        drop(self);
+        let ending = lease.check_promptly().err();
+        own.decide(match ending.and_then(|error| error.loss_reason()) {
+            None | Some(LossReason::Released) => Fate::Failed,
+            Some(reason) => Fate::Lost(reason),
+        });
+    }
+
+    /// Sends `command`, and overlaps it with the stores before and after it where there is room.
+    fn send_in_turn(&mut self, command: &mut Store, next: Option<Reading>) -> Result<StoreReply> {
+        self.lease.check_promptly()?;
+        let len = command.change.len();
+        if self.turn.has_room_for(len) {
+            command.after = self.turn.pending_place();
+        }
+        if command.after.is_none() {
+            self.await_earlier()?;
+        }
+        self.turn.stage = Stage::Closed;
+        // The next thread's value will probably be about as long.
+        let next = next.filter(|_| self.turn.has_room_for(2 * len) && self.has_successor());
+        if next.is_none() && command.after.is_none() {
+            return self.send_store(command);
+        }
+
+        let result = self.submit(command, next)?;
+        // Any retry follows the earlier store's confirmation. It must not ask for the receipt too,
+        // because a store during a slot migration leaves none.
+        command.after = None;
+        match result {
+            Ok(reply @ StoreReply::Stored { .. }) => Ok(reply),
+            Err(failure) if failure.delivery == Delivery::MaybeApplied => {
+                if self.await_earlier().is_err() {
+                    return Err(end_leases(&[&self.lease], &failure));
+                }
+                let give_up_at = Retries::during_outage(&self.lease.state).give_up_at;
+                self.settle(command, failure, give_up_at)
+            }
+            Ok(StoreReply::Early) | Err(_) => {
+                self.restart_watchdog();
+                self.await_earlier()?;
+                self.send_store(command)
+            }
+            Ok(refusal) => Ok(refusal),
+        }
+    }
+
+    /// Makes one attempt at `command`, and hands off the `next` value before awaiting the reply.
+    /// The stores of a turn all take the same multiplexer, so they normally arrive in order.
+    fn submit(
+        &mut self,
+        command: &mut Store,
+        next: Option<Reading>,
+    ) -> Result<Result<StoreReply, Failure>> {
+        self.join_watchdog()?;
+        let backend = self.client.backend.clone();
+        let budget = self.budget_for_store();
+        command.releases = next.is_none();
+        let primaries = backend.primaries()?;
+        let reply = primaries.begin(command.clone(), budget, &mut Pipeline::eager());
+        if let Some(reading) = next {
+            let len = command.change.len();
+            let turn = self.turn.after_store(command.place, len, reading);
+            self.pass_on(turn);
+        }
+        Ok(reply(budget))
+    }
+
+    /// Whether a thread is waiting that could take the lease over.
+    fn has_successor(&self) -> bool {
+        let state = &self.lease.state;
+        let registrations = state.registrations.lock();
+        let head = registrations.queue_head.as_ref();
+        head.is_some_and(|head| head.has_successor(&state.request.options))
+            && can_hand_off(state, self.client.settings.local_handoff)
+    }
+
+    /// Hands the lease off with `turn`, unless the next thread has given up in the meantime. Unlike
+    /// an ordinary handoff, this keeps the guard, because a retry may still need the lease.
+    fn pass_on(&mut self, turn: ValueTurn) {
+        // The next thread must not find this one in the wait-for graph.
+        self.unbind();
+        let state = &self.lease.state;
+        if let Some(head) = &mut state.registrations.lock().queue_head
+            && hand_off(head, state, None, turn)
+        {
+            self.turn.stage = Stage::HandedOff;
+        }
+    }
+
+    /// Ends the lease, whose lock the script has released or a later thread holds.
     ///
     /// The lock was held until then, but the reply may have waited for replicas past the deadline.
     /// Moving that avoids the report of a loss. It is safe because nothing uses the lease any longer.
@@ -124,9 +253,7 @@ impl RawGuard {
         let mut retries = Retries::during_outage(&state);
         loop {
             self.join_watchdog()?;
-            // Nothing renews the lease now, so a dead connection must leave time for another one.
-            let budget = backend.config.timeouts.budget_within(state.remaining() / 2);
-            let failure = match attempt(&backend, command, budget) {
+            let failure = match attempt(&backend, command, self.budget_for_store()) {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
@@ -136,10 +263,20 @@ impl RawGuard {
             if !failure.is_transient() || !retries.has_time_at(Instant::now()) {
                 return Err(failure.error);
             }
-            if let Some((slot, _)) = &mut self.held {
-                *slot = self.client.starter.watch(state.clone());
-            }
+            self.restart_watchdog();
             retries.pause()?;
+        }
+    }
+
+    /// Nothing renews the lease during a store, so a dead connection must leave time for another.
+    fn budget_for_store(&self) -> Budget {
+        let timeouts = self.client.backend.config.timeouts;
+        timeouts.budget_within(self.lease.state.remaining() / 2)
+    }
+
+    fn restart_watchdog(&mut self) {
+        if let Some((slot, _)) = &mut self.held {
+            *slot = self.client.starter.watch(self.lease.state.clone());
         }
     }
 
@@ -206,7 +343,7 @@ impl RawGuard {
 
 /// Sends `command`, and again without its release if the slot is migrating.
 fn attempt(backend: &Backend, command: &mut Store, budget: Budget) -> Result<StoreReply, Failure> {
-    command.keeps_lock = false;
+    command.is_migrating = false;
     let failure = match backend.primaries()?.execute(command, budget) {
         Err(failure) if failure.cause == Cause::Migrating => failure,
         result => return result,
@@ -214,7 +351,7 @@ fn attempt(backend: &Backend, command: &mut Store, budget: Budget) -> Result<Sto
     if failure.delivery == Delivery::MaybeApplied {
         return Err(failure);
     }
-    command.keeps_lock = true;
+    command.is_migrating = true;
     match backend.primaries()?.execute(command, backend.budget()) {
         // Only the whole script can look for a receipt, so only its reply proves a loss.
         Ok(StoreReply::NotHeld) => Err(failure),

@@ -94,8 +94,6 @@ pub(crate) struct LeaseState {
     /// Whether a transaction may or may not have committed. `end_reason` does not always say so,
     /// because the lease can expire while the transaction waits for its reply.
     pub(in crate::raw) has_indeterminate_write: AtomicBool,
-    /// Whether the script that writes a shared value has been sent.
-    pub(in crate::raw) has_sent_store: AtomicBool,
     /// Delays an exit. It is taken by the thread that shortens or releases the lease.
     unshortened: Mutex<Option<Unfinished>>,
     /// Sent after `end_reason` has been set, so a thread that it wakes finds the reason.
@@ -144,7 +142,6 @@ impl LeaseState {
             end_reason: OnceLock::new(),
             unreported_loss: Mutex::default(),
             has_indeterminate_write: AtomicBool::new(false),
-            has_sent_store: AtomicBool::new(false),
             ended,
             registrations: Mutex::default(),
             stop_watchdog: Mutex::default(),

@@ -20,14 +20,12 @@ use crate::protocol::{
     Change, Expected, Expiry, Keys, LockKind, MAX_INLINE_LEN, MUTEX_PREFIX_LEN, StoredValue,
     ValueSpec, check_not_a_mutex, only_if,
 };
-use crate::raw::{Queueing, RawGuard, RawLock, transaction, transaction_if};
+use crate::raw::{Queueing, RawGuard, RawLock, Reading, transaction, transaction_if};
 use crate::transport::Budget;
+use crate::util::clock::BootTime;
 use crate::wait::Wait;
 #[cfg(doc)]
 use crate::{ClientBuilder, Mutex};
-
-/// The `PTTL` of a key that does not exist.
-const NO_KEY: i64 = -2;
 
 /// A value that processes share through Redis: the distributed counterpart of
 /// [`std::sync::Mutex<T>`].
@@ -321,38 +319,24 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         wait: impl Into<Wait>,
         f: impl FnOnce(&mut T) -> Result<R, E>,
     ) -> Result<R, E> {
-        let guard = self.lock_for_write(MAX_INLINE_LEN, &wait.into())?;
-        let (stored, pttl) = match guard.granted_value() {
-            Some(StoredValue { pttl: NO_KEY, .. }) => (None, NO_KEY),
-            Some(StoredValue {
-                pttl,
-                data: Some(data),
-            }) => (Some(data.clone()), *pttl),
+        let began_at = self.now();
+        let mut guard = self.lock_for_write(MAX_INLINE_LEN, &wait.into())?;
+        let old = match guard.take_reading(began_at) {
+            Some(reading) if reading.value.data.is_some() => reading,
             _ => self.read_fenced(&guard)?,
         };
-        // A key without a TTL is not a mutex.
-        let expires_in = u64::try_from(pttl).ok().map(Duration::from_millis);
-        if expires_in.is_some() {
-            self.check_not_a_mutex(stored.as_deref())?;
+        match self.apply(&old, f) {
+            Ok((output, Some(json))) => {
+                self.replace(guard, &old, json)?;
+                Ok(output)
+            }
+            // Even the closure's error counts only if the value that it was given does.
+            result => {
+                let is_short = old.data().is_none_or(|data| data.len() <= MAX_INLINE_LEN);
+                guard.leave_unchanged(is_short.then_some(old))?;
+                result.map(|(output, _)| output)
+            }
         }
-        let mut draft = self.named(Draft::open(stored.as_deref()))?;
-        let expected = Expected {
-            key: self.key.clone(),
-            data: stored.map(Arc::new),
-            // The server has measured the TTL at some time since the request for the lock.
-            may_expire_from: expires_in.map(|left| {
-                let now = Instant::now();
-                now + self.time_until_expiry_counts(left.saturating_sub(guard.age_of_request()))
-            }),
-        };
-
-        let output = f(&mut draft.value)?;
-
-        if let Some(json) = self.named(draft.finish())? {
-            let change = self.change(json, expires_in.is_some());
-            self.write(guard, change, Some(expected))?;
-        }
-        Ok(output)
     }
 
     /// Replaces the value under its lock, without parsing what was stored.
@@ -363,7 +347,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// overwritten rather than reported.
     pub fn set(&self, value: &T) -> Result<()> {
         let json = self.named(json::encode(value))?;
-        self.overwrite(self.change(json, false)).map(drop)
+        self.overwrite(self.change(Arc::new(json), false)).map(drop)
     }
 
     /// Deletes the value under its lock, without parsing it. Returns whether there was one.
@@ -518,50 +502,98 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         }
     }
 
-    /// Returns the stored data and its `PTTL`. A plain `GET` could reach a demoted primary, which
-    /// does not have this lock and may have missed earlier updates.
-    fn read_fenced(&self, guard: &RawGuard) -> Result<(Option<Vec<u8>>, i64)> {
+    /// A plain `GET` could reach a demoted primary, which does not have this lock and may have
+    /// missed earlier updates.
+    fn read_fenced(&self, guard: &RawGuard) -> Result<Reading> {
+        let as_of = self.now();
         let mut read = redis::pipe();
         read.get(&*self.key).pttl(&*self.key);
-        match transaction(&[guard.lease()], &read) {
+        let (data, pttl): (Option<Vec<u8>>, _) = match transaction(&[guard.lease()], &read) {
             Err(error) if error.key_problem() == Some(KeyProblem::WrongType) => {
-                Err(self.not_a_string())
+                return Err(self.not_a_string());
             }
-            result => result,
+            result => result?,
+        };
+        let data = Some(Arc::new(data.unwrap_or_default()));
+        let value = StoredValue { pttl, data };
+        Ok(Reading { value, as_of })
+    }
+
+    /// Calls `f` with the `old` value. Returns its output, and the new JSON if that differs.
+    fn apply<R, E: From<Error>>(
+        &self,
+        old: &Reading,
+        f: impl FnOnce(&mut T) -> Result<R, E>,
+    ) -> Result<(R, Option<Vec<u8>>), E> {
+        let stored = old.data().map(|data| data.as_slice());
+        // A key without a TTL is not a mutex.
+        if old.value.pttl >= 0 {
+            self.check_not_a_mutex(stored)?;
         }
+        let mut draft = self.named(Draft::open(stored))?;
+        let output = f(&mut draft.value)?;
+        Ok((output, self.named(draft.finish())?))
+    }
+
+    /// Writes `json` if the key still has the `old` value, and gives up the lock.
+    fn replace(&self, guard: RawGuard, old: &Reading, json: Vec<u8>) -> Result<()> {
+        let now = self.now();
+        let left = old.time_left(now);
+        let expected = Expected {
+            key: self.key.clone(),
+            data: old.data().cloned(),
+            may_expire_from: left.map(|left| Instant::now() + self.time_until_expiry_counts(left)),
+        };
+        let json = Arc::new(json);
+        let new = Reading::new(json.clone(), self.expiry.or(left), now);
+        let change = self.change(json, left.is_some());
+        if change.fits_in_script(Some(&expected)) {
+            guard.store(self.key.clone(), change, Some(expected), Some(new))?;
+        } else {
+            self.write_long(guard, change, Some(expected))?;
+        }
+        Ok(())
     }
 
     /// `is_expiring` says whether `json` is derived from a value that has an expiry.
-    fn change(&self, json: Vec<u8>, is_expiring: bool) -> Change {
+    fn change(&self, json: Arc<Vec<u8>>, is_expiring: bool) -> Change {
         let expiry = match self.expiry {
             Some(expiry) => Expiry::After(expiry),
             None if is_expiring => Expiry::KeepOrSkip,
             None => Expiry::Keep,
         };
-        let json = Arc::new(json);
         Change::Set { json, expiry }
     }
 
-    /// Takes the lock and applies `change`, whatever is stored, unless that is a mutex.
+    /// Takes the lock and applies `change`, whatever is stored, unless that is a mutex. Returns
+    /// whether a deleted value existed.
     fn overwrite(&self, change: Change) -> Result<bool> {
-        let guard = self.lock_for_write(MUTEX_PREFIX_LEN, &Wait::default())?;
-        let granted = guard.granted_value();
-        if let Some(StoredValue { pttl: 0.., data }) = granted {
-            self.check_not_a_mutex(data.as_deref())?;
+        let began_at = self.now();
+        let mut guard = self.lock_for_write(MUTEX_PREFIX_LEN, &Wait::default())?;
+        // This change has to follow the earlier ones, but does not depend on their success.
+        let _ = guard.await_earlier();
+        let granted = guard.take_reading(began_at).map(|reading| reading.value);
+        if let Some(StoredValue { pttl: 0.., data }) = &granted {
+            self.check_not_a_mutex(data.as_deref().map(Vec::as_slice))?;
+        }
+        if change.fits_in_script(None) {
+            return guard.store(self.key.clone(), change, None, None);
         }
         // The script looks for a mutex itself. A transaction does not, so this is only best effort.
-        if granted.is_none() && !change.fits_in_script(None) {
+        if granted.is_none() {
             self.check_key(&guard)?;
         }
-        self.write(guard, change, None)
+        self.write_long(guard, change, None)
     }
 
-    /// Applies `change` to the `expected` value, and releases the lock. Returns whether a deleted
-    /// value existed.
-    fn write(&self, guard: RawGuard, change: Change, expected: Option<Expected>) -> Result<bool> {
-        if change.fits_in_script(expected.as_ref()) {
-            return guard.store(self.key.clone(), change, expected);
-        }
+    /// Applies `change` to the `expected` value in a transaction, and gives up the lock.
+    fn write_long(
+        &self,
+        mut guard: RawGuard,
+        change: Change,
+        expected: Option<Expected>,
+    ) -> Result<bool> {
+        guard.await_earlier()?;
         let write = change.into_pipeline(&self.key);
         let leases = [guard.lease()];
         match (transaction_if(&leases, expected.as_ref(), &write), expected) {
@@ -589,6 +621,10 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
 
     fn check_not_a_mutex(&self, stored: Option<&[u8]>) -> Result<()> {
         self.named(check_not_a_mutex(&self.key, stored.unwrap_or_default()))
+    }
+
+    fn now(&self) -> BootTime {
+        self.raw.client.context.clock.now()
     }
 
     fn named<R>(&self, result: Result<R>) -> Result<R> {

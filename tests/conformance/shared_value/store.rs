@@ -301,24 +301,33 @@ fn revoked_write_is_reported_as_a_loss() {
 }
 
 #[test]
-fn next_thread_does_not_share_the_owner_id_of_a_script() -> TestResult {
+fn thread_that_queues_during_a_releasing_store_is_not_handed_the_lock() -> TestResult {
     let servers = Standalone::start();
     let client = client_with_long_timeouts(servers.builder().local_handoff(HOUR));
     let value = client.shared_value::<u32>(NAME);
     let owner = || servers.query::<String>(&format!("GET {LOCK_KEY}"));
-    // The script says that it has written the value, but has failed to release the lock.
-    let unreleased = reply_with("*3\r\n+stored\r\n:1\r\n:0");
-    servers.proxy.once(is_store, unreleased);
-    let [first, second] = thread::scope(|scope| {
-        let (first, next) = value.update(|count| {
-            *count += 1;
-            let next = scope.spawn(|| value.update(|_| owner()));
+    let (on_store, store_is_sent) = crossbeam_channel::bounded(1);
+    let once_queued = move |request: &Request| {
+        if is_store(request) && on_store.try_send(()).is_ok() {
             eventually("a thread queues", || {
                 leasehold::testing::queued(&client) == 1
             });
-            (owner(), next)
-        })?;
-        next.join().unwrap().map(|second| [first, second])
+        }
+        is_store(request)
+    };
+    // The script says that it has written the value, but has failed to release the lock.
+    let unreleased = reply_with("*3\r\n+stored\r\n:1\r\n:0");
+    servers.proxy.once(once_queued, unreleased);
+    let [first, second] = thread::scope(|scope| {
+        let first = scope.spawn(|| {
+            value.update(|count| {
+                *count += 1;
+                owner()
+            })
+        });
+        store_is_sent.recv_timeout(TIMEOUT).unwrap();
+        let second = value.update(|_| owner())?;
+        first.join().unwrap().map(|first| [first, second])
     })?;
     assert_ne!(first, second);
     Ok(())

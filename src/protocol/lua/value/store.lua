@@ -1,7 +1,7 @@
 -- Writes or deletes a shared value if its lock is held, and releases the lock.
 --
--- Replies with 'not_held', 'changed' or 'mutex', which change nothing, or with {'stored', whether a
--- deleted value existed, whether the lock is released}.
+-- Replies with 'not_held', 'early', 'changed' or 'mutex', which change nothing, or with {'stored',
+-- whether a deleted value existed, whether the lock is released}.
 --
 -- The value's key comes first, because a proxy routes by that one. If it keeps the lock on another
 -- server, this then writes nothing, instead of a copy that no reader would find.
@@ -9,31 +9,39 @@ local key, lock = KEYS[1], KEYS[2]
 -- These are omitted during a slot migration. The script then only writes.
 local record, waiters, queue_key, wake = KEYS[3], KEYS[4], KEYS[5], KEYS[6]
 local owner, client = ARGV[1], ARGV[2]
+-- The threads of a turn share the owner ID. These are the caller's place among them, and that of a
+-- store that has to precede this one.
+local place, after = tonumber(ARGV[3]), tonumber(ARGV[4])
+local releases = ARGV[5] == '1'
 -- The SHA-1 of what an update has read. `set` and `remove` have read nothing.
-local digest = ARGV[3] ~= 'none' and ARGV[3]
-local may_be_missing = ARGV[4] == '1'
-local FIRST_OF_SET = 5 -- from here on, the arguments of SET after the key, or none to delete it
+local digest = ARGV[6] ~= 'none' and ARGV[6]
+local may_be_missing = ARGV[7] == '1'
+local FIRST_OF_SET = 8 -- from here on, the arguments of SET after the key, or none to delete it
 
 -- The record's field `receipts` has a *receipt* for each client's latest write, newest first.
 -- Without it, a request that is resent after a stall could not tell its own release from a lost
--- lock. A receipt is a space, the client's ID, the end of the owner ID, and then '+', or '-' if
--- there was nothing to delete.
+-- lock. A receipt is a space, the client's ID, the end of the owner ID, the place in two digits, and
+-- then '+', or '-' if there was nothing to delete.
 local MAX_RECEIPTS = 128
-local receipt = ' ' .. client .. string.sub(owner, -15)
-local receipt_length = #receipt + 1
+local turn = ' ' .. client .. string.sub(owner, -15)
+local receipt_length = #turn + 3
 
 local value = redis.call('GET', lock)
 local past = record and redis.call('HMGET', record, 'receipts', 'fencing') or {}
 local receipts = past[1] or ''
 local own_at = string.find(receipts, ' ' .. client, 1, true)
 local own = own_at and string.sub(receipts, own_at, own_at + receipt_length - 1)
-if own and string.sub(own, 1, -2) == receipt then
+local latest = own and string.sub(own, 1, #turn) == turn and tonumber(string.sub(own, -3, -2))
+if latest and latest >= place then
   -- This is a retry. Write anyway, so that WAIT covers the first attempt.
   redis.call('PEXPIRE', record, string.format('%.0f', math.max(redis.call('PTTL', record), 1)))
   return {'stored', string.sub(own, -1) == '+' and 1 or 0, value == owner and 0 or 1}
 end
 if value ~= owner then
   return 'not_held'
+end
+if after and after ~= latest then
+  return 'early'
 end
 
 -- An update has read at most 16 KiB, so one more byte shows that the value has grown.
@@ -77,11 +85,11 @@ local is_ok, is_released = pcall(function()
   local replaced_at = own_at or (MAX_RECEIPTS - 1) * receipt_length + 1
   local newer = string.sub(receipts, 1, replaced_at - 1)
   local older = string.sub(receipts, replaced_at + receipt_length)
-  local sign = existed == 1 and '+' or '-'
-  redis.call('HSET', record, 'receipts', receipt .. sign .. newer .. older)
-  local is_uncontended = redis.call('EXISTS', queue_key) == 0
+  local receipt = turn .. string.sub('0' .. ARGV[3], -2) .. (existed == 1 and '+' or '-')
+  redis.call('HSET', record, 'receipts', receipt .. newer .. older)
+  local is_uncontended = releases and redis.call('EXISTS', queue_key) == 0
   return is_uncontended and release_uncontended(lock, record, past[2])
 end)
-if not is_ok or is_released then
-  return {'stored', existed, is_ok and 1 or 0}
+if not is_ok or is_released or not releases then
+  return {'stored', existed, is_ok and is_released and 1 or 0}
 end

@@ -139,6 +139,7 @@ const JOB_CALLS: &[Call] = &[
 const VALUE: &str = "lock,record,waiters,queue,wake,value";
 const STORE: &str = "value,lock,record,waiters,queue,wake";
 const STORED: &str = r#"List([Text("stored"), Int(1), Int(1)])"#;
+const KEPT: &str = r#"List([Text("stored"), Int(1), Int(0)])"#;
 const VALUE_CALLS: &[Call] = &[
     (
         "mutex/acquire",
@@ -152,16 +153,30 @@ const VALUE_CALLS: &[Call] = &[
         "b,500,me,channel=c,none,none,64",
         BUSY,
     ),
-    ("value/store", STORE, "a,x,,1,7,PX,5000", STORED),
+    ("value/store", STORE, "a,x,0,none,1,,1,7,PX,5000", STORED),
     (
         "mutex/acquire",
         VALUE,
         "b,500,me,channel=c,none,none,64",
         GRANTED,
     ),
-    ("value/store", STORE, "b,y,none,0", STORED),
-    ("value/store", STORE, "a,x,,1,7,PX,5000", STORED),
-    ("value/store", STORE, "c,z,none,0", r#"Text("not_held")"#),
+    // Two threads share the turn of `b`. The second one's store arrives first, and then again.
+    ("value/store", STORE, "b,y,1,0,1,none,0", r#"Text("early")"#),
+    ("value/store", STORE, "b,y,0,none,0,none,0,8,PX,5000", KEPT),
+    ("value/store", STORE, "b,y,1,0,1,none,0", STORED),
+    (
+        "value/store",
+        STORE,
+        "b,y,0,none,0,none,0,8,PX,5000",
+        STORED,
+    ),
+    ("value/store", STORE, "a,x,0,none,1,,1,7,PX,5000", STORED),
+    (
+        "value/store",
+        STORE,
+        "c,z,0,none,1,none,0",
+        r#"Text("not_held")"#,
+    ),
 ];
 
 const COUNTER: &str = "counter,queue";

@@ -1,0 +1,290 @@
+//! A *turn*: one grant of a shared value's lock, which the threads of a client use in sequence.
+//!
+//! A thread that has a successor does not wait for its store. It submits the script without a
+//! release, hands off the lease and the new value, and only then awaits the reply. The last thread's
+//! store releases the lock, so the whole turn takes two round trips.
+//!
+//! Each thread of a turn has a [`ValueTurn`], which is in one of these stages:
+//!
+//! | [`Stage`] | The thread | Its guard ends with | Next stage |
+//! |---|---|---|---|
+//! | `Open` | Holds the lock, and has sent no store | An ordinary handoff or release | Either other |
+//! | `Closed` | Has sent a store, which may have released the lock | A release, unless that has | `HandedOff`, if it was sent for that |
+//! | `HandedOff` | Has passed the lock on, and is waiting for a result | Nothing | None |
+//!
+//! A store that has been handed on is *pending* until its thread gives it a [`Fate`]:
+//!
+//! | Fate | The store | A thread that was given its value |
+//! |---|---|---|
+//! | None yet | May still be sent again | Makes one attempt at its own store, but neither retries, releases nor returns |
+//! | `Stored` | Is confirmed | Continues as if it were alone |
+//! | `Failed` | Has failed, but the lease is intact | Fails with `Changed` |
+//! | `Lost` | Has failed with the lease, and may still be in flight | Loses the lease too |
+//!
+//! # Why this is correct
+//!
+//! **The stores apply in order.** Each names its *place* in the turn, and that of the pending store
+//! that it is based on. The script refuses it unless the client's receipt shows that place.
+//! Comparing the value would not be enough, because a value can recur, or be gone.
+//!
+//! **A fate is final for the whole turn so far.** A thread sets it only after it has joined its
+//! watchdog, and after the store before its own has a fate. Waiting for one store therefore waits
+//! for all earlier ones, and none of their watchdogs outlives the release.
+//!
+//! **A receipt lasts as long as it is needed.** The last thread stays the head of the local queue
+//! until every store has a fate. The client's next turn could otherwise replace the receipt that a
+//! retry is about to look for.
+//!
+//! **Nobody waits for a later thread,** so a slow closure delays no earlier update, and there is
+//! no cycle.
+#![cfg_attr(not(feature = "serde"), allow(dead_code))]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::error::LossReason;
+use crate::protocol::StoredValue;
+use crate::util::clock::BootTime;
+
+/// The most bytes that the stores of a turn may carry. They share a connection with other locks,
+/// whose requests would otherwise wait behind them on a narrow link.
+const MAX_TURN_LEN: usize = 16 << 10;
+/// The `PTTL` of a key that does not exist.
+const NO_KEY: i64 = -2;
+
+/// One thread's part in a turn. Any other kind of lock has the default, which stays `Open`.
+#[derive(Debug, Default)]
+pub(super) struct ValueTurn {
+    pub(super) stage: Stage,
+    /// The value that has come with the lock.
+    reading: Option<Reading>,
+    /// The store that `reading` comes from, until this thread has waited for it.
+    earlier: Option<Arc<PendingStore>>,
+    /// How many bytes the earlier stores have carried.
+    len: usize,
+    /// This thread's own store, if a later thread may be waiting for it.
+    own: Option<OwnStore>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Stage {
+    #[default]
+    Open,
+    Closed,
+    HandedOff,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Stored,
+    Failed,
+    Lost(LossReason),
+}
+
+/// A shared value, as the server has it at some moment after `as_of`.
+#[derive(Clone, Debug)]
+pub(crate) struct Reading {
+    pub(crate) value: StoredValue,
+    /// When the request that reads or stores it was about to be sent.
+    pub(crate) as_of: BootTime,
+}
+
+impl Reading {
+    /// Describes the `data` of a store that is about to be sent.
+    pub(crate) fn new(data: Arc<Vec<u8>>, expires_in: Option<Duration>, now: BootTime) -> Self {
+        let value = StoredValue {
+            pttl: expires_in.map_or(-1, |left| left.as_millis() as i64),
+            data: Some(data),
+        };
+        Self { value, as_of: now }
+    }
+
+    /// Returns `None` if there is no key, or if the value was too long to come along.
+    pub(crate) fn data(&self) -> Option<&Arc<Vec<u8>>> {
+        self.value
+            .data
+            .as_ref()
+            .filter(|_| self.value.pttl != NO_KEY)
+    }
+
+    /// Returns how long the value lasts at least, if it has an expiry.
+    pub(crate) fn time_left(&self, now: BootTime) -> Option<Duration> {
+        let pttl = u64::try_from(self.value.pttl).ok()?;
+        Some(Duration::from_millis(pttl).saturating_sub(now.since(self.as_of)))
+    }
+}
+
+impl ValueTurn {
+    /// Begins a turn with what its grant has brought.
+    pub(super) fn new(reading: Option<Reading>) -> Self {
+        Self {
+            reading,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the value that has come with the lock, unless it is known not to have been stored,
+    /// or is too old for a call that `began_at` that time.
+    ///
+    /// A call that changes nothing sends no script, so the server could not correct an old value:
+    ///
+    /// 1. A grant brings a stock of zero, and an operator restocks just after that.
+    /// 2. A thread that knows of the restock begins a sale, and is handed the lock.
+    /// 3. It finds the item sold out.
+    pub(super) fn take_reading(&mut self, began_at: BootTime) -> Option<Reading> {
+        let fate = self.earlier.as_ref().and_then(|store| store.fate());
+        let may_be_stored = fate.is_none_or(|fate| fate == Fate::Stored);
+        let reading = self.reading.take();
+        reading.filter(|reading| may_be_stored && reading.as_of >= began_at)
+    }
+
+    /// Whether the turn can carry `len` more bytes.
+    pub(super) fn has_room_for(&self, len: usize) -> bool {
+        self.len + len <= MAX_TURN_LEN
+    }
+
+    /// Returns the place of the earlier store, if that is still pending.
+    pub(super) fn pending_place(&self) -> Option<u32> {
+        let store = self.earlier.as_ref()?;
+        store.fate().is_none().then_some(store.place)
+    }
+
+    /// Blocks until all earlier stores have a fate, and returns that of the latest. From then on,
+    /// this thread no longer depends on them.
+    pub(super) fn await_earlier(&mut self) -> Fate {
+        let Some(store) = self.earlier.take() else {
+            return Fate::Stored;
+        };
+        let fate = store.await_fate();
+        if fate != Fate::Stored {
+            self.reading = None;
+        }
+        fate
+    }
+
+    /// Returns the next thread's part, if this one has only read the value.
+    pub(super) fn after_read(&self, reading: Reading) -> Self {
+        Self {
+            earlier: self.earlier.clone(),
+            len: self.len,
+            ..Self::new(Some(reading))
+        }
+    }
+
+    /// Returns the next thread's part, if this one is storing `len` bytes at `place`.
+    pub(super) fn after_store(&mut self, place: u32, len: usize, reading: Reading) -> Self {
+        let store = Arc::new(PendingStore {
+            place,
+            fate: Mutex::new(None),
+            decided: Condvar::new(),
+        });
+        self.own = Some(OwnStore(store.clone()));
+        Self {
+            earlier: Some(store),
+            len: self.len + len,
+            ..Self::new(Some(reading))
+        }
+    }
+
+    /// Returns this thread's store, if it has been handed on.
+    pub(super) fn take_own(&mut self) -> Option<OwnStore> {
+        self.own.take()
+    }
+}
+
+#[derive(Debug)]
+struct PendingStore {
+    /// How many local handoffs have preceded it.
+    place: u32,
+    fate: Mutex<Option<Fate>>,
+    decided: Condvar,
+}
+
+impl PendingStore {
+    fn fate(&self) -> Option<Fate> {
+        *self.fate.lock()
+    }
+
+    /// This needs no timeout, because each step of the store's own thread has one.
+    fn await_fate(&self) -> Fate {
+        let mut guard = self.fate.lock();
+        loop {
+            if let Some(fate) = *guard {
+                return fate;
+            }
+            self.decided.wait(&mut guard);
+        }
+    }
+}
+
+/// The duty to give a pending store its fate.
+#[derive(Debug)]
+pub(super) struct OwnStore(Arc<PendingStore>);
+
+impl OwnStore {
+    pub(super) fn decide(self, fate: Fate) {
+        *self.0.fate.lock() = Some(fate);
+    }
+}
+
+/// Wakes the later threads. If a logger has panicked during the store, its outcome is unknown.
+impl Drop for OwnStore {
+    fn drop(&mut self) {
+        let unknown = Fate::Lost(LossReason::IndeterminateTransaction);
+        self.0.fate.lock().get_or_insert(unknown);
+        self.0.decided.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reading_at(nanos: u64) -> Reading {
+        Reading::new(Arc::default(), None, BootTime::from_nanos(nanos))
+    }
+
+    /// Returns a store at place 3, and the part of the thread that was given its value.
+    fn handed_on() -> (OwnStore, ValueTurn) {
+        let mut first = ValueTurn::default();
+        let next = first.after_store(3, 10_000, reading_at(5));
+        (first.take_own().unwrap(), next)
+    }
+
+    #[test]
+    fn value_is_given_only_to_a_call_that_began_before_its_request() {
+        for (began_at, is_given) in [(4, true), (5, true), (6, false)] {
+            let mut turn = ValueTurn::new(Some(reading_at(5)));
+            let reading = turn.take_reading(BootTime::from_nanos(began_at));
+            assert_eq!(reading.is_some(), is_given);
+        }
+    }
+
+    #[test]
+    fn value_of_a_failed_store_is_not_given() {
+        let (store, mut turn) = handed_on();
+        store.decide(Fate::Failed);
+        assert!(turn.take_reading(BootTime::from_nanos(0)).is_none());
+        assert_eq!(turn.await_earlier(), Fate::Failed);
+    }
+
+    #[test]
+    fn thread_that_only_reads_passes_on_the_pending_store_and_its_bytes() {
+        let (store, reader) = handed_on();
+        let turn = reader.after_read(reading_at(5));
+        assert_eq!(turn.pending_place(), Some(3));
+        assert!(turn.has_room_for(6384) && !turn.has_room_for(6385));
+        store.decide(Fate::Stored);
+        assert_eq!(turn.pending_place(), None);
+    }
+
+    #[test]
+    fn store_whose_thread_unwinds_ends_the_lease() {
+        let (store, mut turn) = handed_on();
+        drop(store);
+        let lost = Fate::Lost(LossReason::IndeterminateTransaction);
+        assert_eq!(turn.await_earlier(), lost);
+    }
+}
