@@ -1,4 +1,4 @@
-//! The workers that this executable contains: leasehold, a `WATCH` loop and a bare `BLPOP` token.
+//! The workers that this executable contains: leasehold, and the references that use plain Redis.
 
 use std::cell::RefCell;
 
@@ -15,6 +15,9 @@ use crate::target::{Target, stock_key};
 pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
     if id == "blpop" {
         return serve_token(ports, urls[0]);
+    }
+    if id == "lua" {
+        return serve_script(ports, urls[0]);
     }
     if id.starts_with("watch") {
         return serve_watch(ports, urls[0], id.ends_with("-pipelined"));
@@ -161,6 +164,26 @@ fn watch_and_get(connection: &mut Connection, key: &str, is_pipelined: bool) -> 
         redis::cmd("WATCH").arg(key).exec(connection)?;
         Ok(connection.get(key)?)
     }
+}
+
+/// Sells stock on the server, in one round trip and without a lock.
+fn serve_script(ports: &str, url: &str) -> Result<()> {
+    const SELL: &str = "
+        if tonumber(redis.call('GET', KEYS[1])) < 1 then
+            return redis.error_reply('ERR sold out')
+        end
+        return redis.call('DECR', KEYS[1])";
+    let server = redis::Client::open(protocol::with_nodelay(url)?)?;
+    let script = redis::Script::new(SELL);
+    let sell = |target: &str| {
+        let Target::Update(item) = Target::parse(target)? else {
+            return Err(format!("the Lua script does not support {target}").into());
+        };
+        with_connection(&server, |connection| {
+            Ok(script.key(stock_key(&item)).invoke(connection)?)
+        })
+    };
+    protocol::serve(ports, sell, Ok)
 }
 
 /// Passes a list element around. It has no owner and no expiry, so a crash loses it for good.

@@ -41,7 +41,8 @@ impl Config {
 
     /// Returns the kind of target with which this configuration sells an item.
     pub(crate) fn sale(&self) -> fn(String) -> Target {
-        if [SHARED_VALUE.id, WATCH.id, WATCH_PIPELINED.id].contains(&self.id) {
+        let single_call = [SHARED_VALUE, BASELINE_VALUE, WATCH, WATCH_PIPELINED, LUA];
+        if single_call.iter().any(|config| config.id == self.id) {
             Target::Update
         } else {
             Target::Sale
@@ -63,7 +64,15 @@ pub(crate) const SHARED_VALUE: Config = Config {
     label: "leasehold, `SharedValue`",
     role: Role::Leasehold,
     toolchain: Toolchain::Leasehold,
-    scenarios: &[STOCK_ONE, STOCK_MANY, STOCK_UNCONTENDED],
+    scenarios: STOCK_SCENARIOS,
+};
+
+pub(crate) const BASELINE_VALUE: Config = Config {
+    id: "baseline-value",
+    label: "baseline, `SharedValue`",
+    role: Role::Baseline,
+    toolchain: Toolchain::Baseline,
+    ..SHARED_VALUE
 };
 
 pub(crate) const UNFENCED: Config = Config {
@@ -79,13 +88,21 @@ pub(crate) const WATCH: Config = Config {
     label: "`WATCH` loop",
     role: Role::Reference,
     toolchain: Toolchain::Leasehold,
-    scenarios: &[STOCK_ONE, STOCK_MANY],
+    scenarios: &[STOCK_ONE, STOCK_HOT, STOCK_MANY],
 };
 
 pub(crate) const WATCH_PIPELINED: Config = Config {
     id: "watch-pipelined",
     label: "`WATCH` loop, pipelined",
     ..WATCH
+};
+
+pub(crate) const LUA: Config = Config {
+    id: "lua",
+    label: "Lua script",
+    role: Role::Reference,
+    toolchain: Toolchain::Leasehold,
+    scenarios: STOCK_SCENARIOS,
 };
 
 pub(crate) const RLOCK: Config = Config {
@@ -128,6 +145,7 @@ pub(crate) const REDISSON: Config = Config {
         NEW_NAMES,
         BATCH_64,
         STOCK_ONE,
+        STOCK_HOT,
         STOCK_MANY,
         SEMAPHORE,
         SEMAPHORE_UNCONTENDED,
@@ -156,6 +174,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         toolchain: Toolchain::Baseline,
         scenarios: SCENARIOS,
     },
+    BASELINE_VALUE,
     Config {
         id: "blpop",
         label: "bare `BLPOP` (the limit)",
@@ -165,6 +184,7 @@ pub(crate) const CONFIGS: &[Config] = &[
     },
     WATCH,
     WATCH_PIPELINED,
+    LUA,
     Config {
         id: "rslock-default",
         label: "rslock",
@@ -246,7 +266,7 @@ pub(crate) const CONFIGS: &[Config] = &[
         label: "Redisson, fair lock",
         role: Role::Peer,
         toolchain: Toolchain::Java,
-        scenarios: &[CONTENDED, LONG_HOLD, STOCK_ONE],
+        scenarios: &[CONTENDED, LONG_HOLD, STOCK_ONE, STOCK_HOT],
     },
     Config {
         id: "python-redis-lock",

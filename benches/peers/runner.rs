@@ -104,7 +104,7 @@ impl Runner {
         let mut measurement = group.run(scenario)?;
         // A shared client is not reused, because hundreds of idle threads and connections could
         // affect other measurements.
-        if matches!(scenario.workers, Workers::Clients(_)) {
+        if !scenario.workers.share_clients() {
             self.groups.insert(key, group);
         } else if let Some(connections) = group.link.connections_opened() {
             measurement.insert(Metric::Connections, connections);
@@ -118,10 +118,7 @@ impl Runner {
             Topology::Redlock | Topology::DegradedRedlock => start_nodes()?.into(),
         };
         let link = Link::new(self.relay.as_ref(), &servers, scenario.distance)?;
-        let (clients, threads) = match scenario.workers {
-            Workers::Clients(clients) => (clients, 1),
-            Workers::Threads(threads) => (1, threads),
-        };
+        let Workers { clients, threads } = scenario.workers;
         let mut workers = Vec::new();
         let Config { toolchain, id, .. } = *config;
         for _ in 0..clients {

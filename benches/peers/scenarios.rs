@@ -34,11 +34,32 @@ pub(crate) enum Workload {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Workers {
+pub(crate) struct Workers {
+    pub(crate) clients: usize,
+    /// The number of threads that share each client.
+    pub(crate) threads: usize,
+}
+
+impl Workers {
     /// This many clients, with one thread each.
-    Clients(usize),
+    const fn clients(clients: usize) -> Self {
+        Self {
+            clients,
+            threads: 1,
+        }
+    }
+
     /// This many threads, which share one client.
-    Threads(usize),
+    const fn threads(threads: usize) -> Self {
+        Self {
+            clients: 1,
+            threads,
+        }
+    }
+
+    pub(crate) fn share_clients(self) -> bool {
+        self.threads > 1
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -56,6 +77,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     UNCONTENDED,
     NEW_NAMES,
     STOCK_ONE,
+    STOCK_HOT,
     STOCK_MANY,
     STOCK_UNCONTENDED,
     SEMAPHORE,
@@ -77,11 +99,14 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     REDLOCK_FAR,
 ];
 
+pub(crate) const STOCK_SCENARIOS: &[Scenario] =
+    &[STOCK_ONE, STOCK_HOT, STOCK_MANY, STOCK_UNCONTENDED];
+
 pub(crate) const CONTENDED: Scenario = Scenario {
     id: "contended",
     description: "Eight clients compete for one mutex",
     workload: Workload::Contended(Primitive::Mutex),
-    workers: Workers::Clients(8),
+    workers: Workers::clients(8),
     topology: Topology::Standalone,
     distance: 1,
     hold: Duration::from_millis(1),
@@ -106,7 +131,7 @@ pub(crate) const UNCONTENDED: Scenario = Scenario {
     id: "uncontended",
     description: "One client acquires and releases a mutex",
     workload: Workload::Uncontended(Primitive::Mutex),
-    workers: Workers::Clients(1),
+    workers: Workers::clients(1),
     hold: Duration::ZERO,
     duration: Duration::from_millis(300),
     ..CONTENDED
@@ -131,18 +156,28 @@ pub(crate) const STOCK_ONE: Scenario = Scenario {
     ..CONTENDED
 };
 
+pub(crate) const STOCK_HOT: Scenario = Scenario {
+    id: "stock-hot",
+    description: "Four clients of eight threads sell one item",
+    workers: Workers {
+        clients: 4,
+        threads: 8,
+    },
+    ..STOCK_ONE
+};
+
 pub(crate) const STOCK_MANY: Scenario = Scenario {
     id: "stock-many",
     description: "64 threads sell many items",
     workload: Workload::Stock { items: 10_000 },
-    workers: Workers::Threads(64),
+    workers: Workers::threads(64),
     ..STOCK_ONE
 };
 
 pub(crate) const STOCK_UNCONTENDED: Scenario = Scenario {
     id: "stock-uncontended",
     description: "One client sells many items",
-    workers: Workers::Clients(1),
+    workers: Workers::clients(1),
     duration: UNCONTENDED.duration,
     ..STOCK_MANY
 };
@@ -209,7 +244,7 @@ pub(crate) const REENTRANT: Scenario = Scenario {
 pub(crate) const BATCH_64: Scenario = Scenario {
     id: "batch-64",
     description: "64 threads lock a new name each time",
-    workers: Workers::Threads(64),
+    workers: Workers::threads(64),
     distance: 2,
     duration: Duration::from_secs(1),
     ..NEW_NAMES
@@ -218,7 +253,7 @@ pub(crate) const BATCH_64: Scenario = Scenario {
 pub(crate) const BATCH_256: Scenario = Scenario {
     id: "batch-256",
     description: "256 threads lock a new name each time",
-    workers: Workers::Threads(256),
+    workers: Workers::threads(256),
     ..BATCH_64
 };
 
@@ -232,7 +267,7 @@ pub(crate) const BATCH_WATCHDOG: Scenario = Scenario {
 pub(crate) const BATCH_FAR: Scenario = Scenario {
     id: "batch-far",
     description: "32 threads lock new names on a distant server",
-    workers: Workers::Threads(32),
+    workers: Workers::threads(32),
     distance: 20,
     ..BATCH_64
 };
@@ -268,7 +303,7 @@ pub(crate) const REDLOCK_KILLED: Scenario = Scenario {
 pub(crate) const REDLOCK_THREADS: Scenario = Scenario {
     id: "redlock-threads",
     description: "16 threads each lock their own mutex on three nodes",
-    workers: Workers::Threads(16),
+    workers: Workers::threads(16),
     duration: Duration::from_secs(1),
     ..REDLOCK_UNCONTENDED
 };
@@ -276,7 +311,7 @@ pub(crate) const REDLOCK_THREADS: Scenario = Scenario {
 pub(crate) const REDLOCK_FAR: Scenario = Scenario {
     id: "redlock-far",
     description: "64 threads lock new names on three distant nodes",
-    workers: Workers::Threads(64),
+    workers: Workers::threads(64),
     topology: Topology::Redlock,
     ..BATCH_FAR
 };

@@ -8,7 +8,8 @@ use crate::protocol::Result;
 use crate::target::{Target, stock_key};
 use crate::workload::{History, unique_name};
 
-const INITIAL_COUNT: i64 = 1_000_000;
+/// Large enough that no round sells out, which the Lua script treats as an error.
+const INITIAL_COUNT: i64 = 1_000_000_000;
 /// The number of sales after which a worker's random choices repeat.
 const PERIOD: usize = 100;
 
