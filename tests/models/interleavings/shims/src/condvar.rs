@@ -19,11 +19,19 @@ impl Condvar {
         self.notifications.fetch_add(1, Ordering::SeqCst);
     }
 
+    pub fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
+        self.wait_for_notification(guard, None);
+    }
+
     pub fn wait_until<T>(&self, guard: &mut MutexGuard<'_, T>, deadline: Instant) {
+        self.wait_for_notification(guard, Some(deadline));
+    }
+
+    fn wait_for_notification<T>(&self, guard: &mut MutexGuard<'_, T>, deadline: Option<Instant>) {
         let count = || self.notifications.load(Ordering::SeqCst);
         let seen = count();
         MutexGuard::unlocked(guard, || {
-            crate::wait(Some(deadline), || (count() != seen).then_some(()))
+            crate::wait(deadline, || (count() != seen).then_some(()))
         });
     }
 }

@@ -25,6 +25,26 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Runs `scenario` in random interleavings, each with a new client and lock name. Returns the total
 /// number of renewals.
 pub(crate) fn explore(scenario: fn(Client, &str)) -> usize {
+    explore_lock(str::to_owned, move |client, name, _| scenario(client, name))
+}
+
+/// Sends commands as another program would.
+#[derive(Clone)]
+pub(crate) struct Admin(Arc<Mutex<redis::Connection>>);
+
+impl Admin {
+    pub(crate) fn run(&self, command: &[&str]) {
+        let mut connection = self.0.lock().unwrap();
+        let mut request = redis::cmd(command[0]);
+        request.arg(&command[1..]).exec(&mut *connection).unwrap();
+    }
+}
+
+/// Like [`explore`], for a lock whose key is not its name.
+pub(crate) fn explore_lock(
+    lock_key: fn(&str) -> String,
+    scenario: impl Fn(Client, &str, &Admin) + Send + Sync + 'static,
+) -> usize {
     // The deadlock detector is process-wide, so scenarios cannot run concurrently.
     static SERIAL: Mutex<()> = Mutex::new(());
     let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
@@ -45,7 +65,7 @@ pub(crate) fn explore(scenario: fn(Client, &str)) -> usize {
     // Dropping a connection locks a mutex, which is only possible inside the scheduler.
     let pool = ManuallyDrop::new(pool);
     let admin = redis::Client::open(server.url()).unwrap();
-    let admin = Mutex::new(admin.get_connection().unwrap());
+    let admin = Admin(Arc::new(Mutex::new(admin.get_connection().unwrap())));
 
     let mut config = Config::new();
     config.silence_warnings = true;
@@ -61,14 +81,14 @@ pub(crate) fn explore(scenario: fn(Client, &str)) -> usize {
         let name = uuid::Uuid::new_v4().to_string();
         let builder = Client::builder().pool(r2d2::Pool::clone(&pool)).ttl(TTL);
         let builder = builder.local_handoff(Duration::from_secs(60));
-        scenario(builder.build().unwrap(), &name);
+        scenario(builder.build().unwrap(), &name, &admin);
 
         let mut history = History::default();
         let start = Instant::now();
         let mut is_clean = false;
         while !is_clean && start.elapsed() < CLEANUP_TIMEOUT {
             thread::yield_now();
-            history.update(&mut admin.lock().unwrap(), &name);
+            history.update(&mut admin.0.lock().unwrap(), &lock_key(&name));
             is_clean = history.outstanding.is_empty();
         }
         assert!(is_clean, "never released: {:?}", history.outstanding);

@@ -4,6 +4,7 @@
 
 mod harness;
 mod history;
+mod turns;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
