@@ -41,6 +41,21 @@ use crate::{ClientBuilder, Mutex};
 /// Unlike the mutex in `std`, this type takes a closure rather than returning a guard, because
 /// dropping a guard could not report a failed write.
 ///
+/// # A hot value
+///
+/// Threads of one [`Client`] that update the same value share a *turn* at its lock. Each passes its
+/// result straight to the next closure, without waiting for the server, so the whole turn takes two
+/// round trips. Every write is still fenced, and each call returns only once its own write and the
+/// earlier ones are confirmed. To benefit, give your threads clones of one client.
+///
+/// A turn has the limits of [`local_handoff`](ClientBuilder::local_handoff), and writes at most
+/// 16 KiB in all, so a value of more than 8 KiB gains nothing.
+///
+/// The price is that a closure can be given a value that is never stored. If that write fails, the
+/// later updates of its turn fail too, with [`ErrorKind::Changed`], or with [`ErrorKind::Lost`] if the
+/// lock was lost. So act on what `update` returns, and not inside the closure. To prevent such
+/// values, set `local_handoff(Duration::ZERO)`.
+///
 /// # Storage
 ///
 /// The value is stored as unencrypted JSON, so other programs can read it. Its key is its name,
@@ -215,7 +230,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// outcome, record an operation ID in the value and look for it in the next update.
     ///
     /// - [`ErrorKind::Lost`] if the lock was lost before the read or the write.
-    /// - [`ErrorKind::Changed`] if [another writer](Self#other-writers) has changed the value.
+    /// - [`ErrorKind::Changed`] if [another writer](Self#other-writers) has changed the value, or
+    ///   an earlier update of the same [turn](Self#a-hot-value) has failed.
     /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or has a nested field that `T`
     ///   [lacks](Self#changing-the-type).
     /// - [`ErrorKind::InvalidData`] if the new value is [too large or too deep](Self#storage). One
@@ -286,7 +302,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///
     /// # Errors
     ///
-    /// The closure's error, or any error of [`update`](Self::update).
+    /// The closure's error, or any error of [`update`](Self::update). The latter takes precedence if
+    /// the closure was given a value that was [never stored](Self#a-hot-value).
     ///
     /// # Examples
     ///

@@ -31,8 +31,8 @@ end
 -- 2. Another one acquires the lock, and releases it cleanly.
 -- 3. The record expires after CLEAN_RETENTION_MS.
 --
--- Every holder with a long TTL is silent for long enough. If the server has restarted meanwhile,
--- that is by far the likelier cause.
+-- Every holder with a long TTL renews rarely enough for that. If the server has restarted
+-- meanwhile, that is by far the likelier cause.
 local function may_have_expired(record, testimony)
   local RETENTION_MARGIN_MS = 1000
   return testimony.age_ms > CLEAN_RETENTION_MS - RETENTION_MARGIN_MS
