@@ -201,12 +201,11 @@ impl Command for Store {
     }
 
     /// It writes only while its owner holds the lock, and no other change has that owner ID and
-    /// place. But without a receipt, a second deletion would report that there was no value. And a
-    /// store that comes `after` another is resent only once that one has a result.
+    /// place. But without a receipt, a second deletion would report that there was no value.
     fn policy(&self) -> Policy {
         Policy {
             replicas: Scope::All,
-            is_retry_safe: !self.is_migrating && self.after.is_none(),
+            is_retry_safe: !self.is_migrating,
             is_all_or_nothing: true,
             is_durable: true,
             ..Policy::IDEMPOTENT

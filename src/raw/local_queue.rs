@@ -120,6 +120,13 @@ struct LocalWaiter {
     promote: Sender<Promotion>,
 }
 
+impl LocalWaiter {
+    /// Whether it can take over a lease with these `options`.
+    fn accepts(&self, options: &LeaseOptions) -> bool {
+        self.options == *options
+    }
+}
+
 /// An uninterrupted series of failed requests.
 #[derive(Clone)]
 pub(super) struct Outage {
@@ -323,7 +330,7 @@ impl QueueHead {
         };
         let queues = queues.0.lock();
         let next = queues[&self.key].waiters.front();
-        next.is_some_and(|next| next.options == *options)
+        next.is_some_and(|next| next.accepts(options))
     }
 
     /// Passes this position and the lock to the oldest thread, if that asked for the same
@@ -340,7 +347,7 @@ impl QueueHead {
         };
         let mut queues = queues.0.lock();
         let queue = queues.get_mut(&self.key).expect("a head has a queue");
-        let Some(next) = queue.waiters.pop_front_if(|next| next.options == *options) else {
+        let Some(next) = queue.waiters.pop_front_if(|next| next.accepts(options)) else {
             return false;
         };
         // A waiter keeps its receiver until it has left the queue, so this cannot fail.

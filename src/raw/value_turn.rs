@@ -16,9 +16,9 @@
 //!
 //! | Fate | The store | A thread that was given its value |
 //! |---|---|---|
-//! | None yet | May still be sent again | Makes one attempt at its own store, but neither retries, releases nor returns |
+//! | None yet | May still be sent again | Makes one attempt at its own store, and then waits |
 //! | `Stored` | Is confirmed | Continues as if it were alone |
-//! | `Failed` | Has failed, but the lease is intact | Fails with `Changed` |
+//! | `Failed` | Has been refused, or lacks the required replicas | Fails with `Changed` |
 //! | `Lost` | Has failed with the lease, and may still be in flight | Loses the lease too |
 //!
 //! # Why this is correct
@@ -29,11 +29,13 @@
 //!
 //! **A fate is final for the whole turn so far.** A thread sets it only after it has joined its
 //! watchdog, and after the store before its own has a fate. Waiting for one store therefore waits
-//! for all earlier ones, and none of their watchdogs outlives the release.
+//! for all earlier ones. None of their watchdogs outlives the release, unless it has been stuck for a
+//! whole timeout.
 //!
 //! **A receipt lasts as long as it is needed.** The last thread stays the head of the local queue
 //! until every store has a fate. The client's next turn could otherwise replace the receipt that a
-//! retry is about to look for.
+//! retry is about to look for. Only a lease that expires or is revoked gives up that position
+//! sooner, and a retry that then finds no receipt is indeterminate.
 //!
 //! **Nobody waits for a later thread,** so a slow closure delays no earlier update, and there is
 //! no cycle.
@@ -65,7 +67,7 @@ pub(super) struct ValueTurn {
     /// How many bytes the earlier stores have carried.
     len: usize,
     /// This thread's own store, if a later thread may be waiting for it.
-    own: Option<OwnStore>,
+    own: Option<Arc<PendingStore>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -119,9 +121,16 @@ impl Reading {
 impl ValueTurn {
     /// Begins a turn with what its grant has brought.
     pub(super) fn new(reading: Option<Reading>) -> Self {
+        Self::following(None, 0, reading)
+    }
+
+    fn following(earlier: Option<Arc<PendingStore>>, len: usize, reading: Option<Reading>) -> Self {
         Self {
+            stage: Stage::Open,
             reading,
-            ..Self::default()
+            earlier,
+            len,
+            own: None,
         }
     }
 
@@ -166,11 +175,7 @@ impl ValueTurn {
 
     /// Returns the next thread's part, if this one has only read the value.
     pub(super) fn after_read(&self, reading: Reading) -> Self {
-        Self {
-            earlier: self.earlier.clone(),
-            len: self.len,
-            ..Self::new(Some(reading))
-        }
+        Self::following(self.earlier.clone(), self.len, Some(reading))
     }
 
     /// Returns the next thread's part, if this one is storing `len` bytes at `place`.
@@ -180,17 +185,23 @@ impl ValueTurn {
             fate: Mutex::new(None),
             decided: Condvar::new(),
         });
-        self.own = Some(OwnStore(store.clone()));
-        Self {
-            earlier: Some(store),
-            len: self.len + len,
-            ..Self::new(Some(reading))
-        }
+        self.own = Some(store.clone());
+        Self::following(Some(store), self.len + len, Some(reading))
     }
 
-    /// Returns this thread's store, if it has been handed on.
-    pub(super) fn take_own(&mut self) -> Option<OwnStore> {
-        self.own.take()
+    /// Gives this thread's store its `fate`, and wakes the later threads.
+    pub(super) fn decide(&mut self, fate: Fate) {
+        if let Some(store) = self.own.take() {
+            *store.fate.lock() = Some(fate);
+            store.decided.notify_all();
+        }
+    }
+}
+
+/// If a logger has panicked during a store, its outcome is unknown.
+impl Drop for ValueTurn {
+    fn drop(&mut self) {
+        self.decide(Fate::Lost(LossReason::IndeterminateTransaction));
     }
 }
 
@@ -219,25 +230,6 @@ impl PendingStore {
     }
 }
 
-/// The duty to give a pending store its fate.
-#[derive(Debug)]
-pub(super) struct OwnStore(Arc<PendingStore>);
-
-impl OwnStore {
-    pub(super) fn decide(self, fate: Fate) {
-        *self.0.fate.lock() = Some(fate);
-    }
-}
-
-/// Wakes the later threads. If a logger has panicked during the store, its outcome is unknown.
-impl Drop for OwnStore {
-    fn drop(&mut self) {
-        let unknown = Fate::Lost(LossReason::IndeterminateTransaction);
-        self.0.fate.lock().get_or_insert(unknown);
-        self.0.decided.notify_all();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -246,11 +238,11 @@ mod tests {
         Reading::new(Arc::default(), None, BootTime::from_nanos(nanos))
     }
 
-    /// Returns a store at place 3, and the part of the thread that was given its value.
-    fn handed_on() -> (OwnStore, ValueTurn) {
+    /// Returns the parts of a thread that stores at place 3, and of the next one.
+    fn handed_on() -> (ValueTurn, ValueTurn) {
         let mut first = ValueTurn::default();
         let next = first.after_store(3, 10_000, reading_at(5));
-        (first.take_own().unwrap(), next)
+        (first, next)
     }
 
     #[test]
@@ -264,26 +256,26 @@ mod tests {
 
     #[test]
     fn value_of_a_failed_store_is_not_given() {
-        let (store, mut turn) = handed_on();
-        store.decide(Fate::Failed);
+        let (mut writer, mut turn) = handed_on();
+        writer.decide(Fate::Failed);
         assert!(turn.take_reading(BootTime::from_nanos(0)).is_none());
         assert_eq!(turn.await_earlier(), Fate::Failed);
     }
 
     #[test]
     fn thread_that_only_reads_passes_on_the_pending_store_and_its_bytes() {
-        let (store, reader) = handed_on();
+        let (mut writer, reader) = handed_on();
         let turn = reader.after_read(reading_at(5));
         assert_eq!(turn.pending_place(), Some(3));
         assert!(turn.has_room_for(6384) && !turn.has_room_for(6385));
-        store.decide(Fate::Stored);
+        writer.decide(Fate::Stored);
         assert_eq!(turn.pending_place(), None);
     }
 
     #[test]
     fn store_whose_thread_unwinds_ends_the_lease() {
-        let (store, mut turn) = handed_on();
-        drop(store);
+        let (writer, mut turn) = handed_on();
+        drop(writer);
         let lost = Fate::Lost(LossReason::IndeterminateTransaction);
         assert_eq!(turn.await_earlier(), lost);
     }

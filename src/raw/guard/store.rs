@@ -8,8 +8,8 @@
 //! | Have certainly not run, as on a full server | A new watchdog renews the lease | An outage |
 //! | May have run | Nothing does, because the script's own release would look like a loss | The rest of the lease, but at least one I/O timeout |
 //!
-//! If other threads are waiting, the first attempt may overlap with their stores, as
-//! [`value_turn`](crate::raw::value_turn) explains. No retry does.
+//! The first attempt may overlap with the stores of other threads, as `raw/value_turn.rs` explains.
+//! Any further one waits until the earlier stores are confirmed.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -68,19 +68,24 @@ impl RawGuard {
     /// if that value is not known to be stored.
     pub(crate) fn leave_unchanged(mut self, next: Option<Reading>) -> Result<()> {
         let lease = self.lease.clone();
-        if let Some(reading) = next
-            && lease.is_held()
-            && self.has_successor()
-            && self.join_watchdog().is_ok()
-        {
-            self.pass_on(self.turn.after_read(reading));
-        }
-        let result = self.await_earlier();
-        if self.held.is_some() && self.turn.stage == Stage::HandedOff {
+        let result = self.offer(next).and_then(|()| self.await_earlier());
+        if self.turn.stage == Stage::HandedOff {
             self.conclude_release();
         }
         drop(self);
         lease.delay_error(result)
+    }
+
+    /// Hands the lease off with an unchanged value, if a thread is waiting for it.
+    fn offer(&mut self, next: Option<Reading>) -> Result<()> {
+        if let Some(reading) = next
+            && self.lease.is_held()
+            && self.has_successor()
+        {
+            self.join_watchdog()?;
+            self.pass_on(self.turn.after_read(reading));
+        }
+        Ok(())
     }
 
     /// Applies `change` to the shared value at `key` if that is as `expected`. Releases the lock,
@@ -105,7 +110,7 @@ impl RawGuard {
             releases: true,
             is_migrating: false,
         };
-        let error = match self.send_in_turn(&mut command, next) {
+        let error = match self.send_overlapping(&mut command, next) {
             Ok(StoreReply::Stored {
                 existed,
                 is_released,
@@ -129,31 +134,33 @@ impl RawGuard {
     fn finish_stored(mut self, is_released: bool) {
         // The earlier stores have been applied, whatever their own threads find out.
         self.turn.await_earlier();
-        if let Some(own) = self.turn.take_own() {
-            own.decide(Fate::Stored);
-        }
+        self.turn.decide(Fate::Stored);
         if is_released || self.turn.stage == Stage::HandedOff {
             self.conclude_release();
         }
     }
 
-    /// Ends the guard after its store has failed. The fate comes last, because ending the guard is
-    /// what waits for the earlier stores, and joins the watchdog.
+    /// Ends the guard after its store has failed. The fate comes first, because the end of a guard
+    /// calls the logger, which may block.
     fn finish_failed(mut self) {
-        let lease = self.lease.clone();
-        let Some(own) = self.turn.take_own() else {
+        if self.turn.stage != Stage::HandedOff {
             return;
-        };
-        drop(self);
-        let ending = lease.check_promptly().err();
-        own.decide(match ending.and_then(|error| error.loss_reason()) {
-            None | Some(LossReason::Released) => Fate::Failed,
-            Some(reason) => Fate::Lost(reason),
-        });
+        }
+        let _ = self.await_earlier();
+        if let Some(watchdog) = self.stop_watchdog() {
+            watchdog.join(self.client.backend.config.timeouts.io);
+        }
+        let loss = self.lease.check_promptly().err();
+        let reason = loss.and_then(|loss| loss.loss_reason());
+        self.turn.decide(reason.map_or(Fate::Failed, Fate::Lost));
     }
 
     /// Sends `command`, and overlaps it with the stores before and after it where there is room.
-    fn send_in_turn(&mut self, command: &mut Store, next: Option<Reading>) -> Result<StoreReply> {
+    fn send_overlapping(
+        &mut self,
+        command: &mut Store,
+        next: Option<Reading>,
+    ) -> Result<StoreReply> {
         self.lease.check_promptly()?;
         let len = command.change.len();
         if self.turn.has_room_for(len) {
@@ -179,15 +186,25 @@ impl RawGuard {
                 if self.await_earlier().is_err() {
                     return Err(end_leases(&[&self.lease], &failure));
                 }
+                // Nothing renews the lease now, and pauses would add up along the turn. This
+                // attempt therefore has none.
                 let give_up_at = Retries::during_outage(&self.lease.state).give_up_at;
-                self.settle(command, failure, give_up_at)
+                let backend = &self.client.backend;
+                let budget = backend.budget();
+                let primaries = backend.primaries()?;
+                let result = primaries.send(command, failure.delivery, budget, &budget);
+                result.or_else(|failure| self.settle(command, failure, give_up_at))
             }
             Ok(StoreReply::Early) | Err(_) => {
                 self.restart_watchdog();
                 self.await_earlier()?;
                 self.send_store(command)
             }
-            Ok(refusal) => Ok(refusal),
+            Ok(refusal) => {
+                // Losing the lease starts the client's next turn, so that has to wait too.
+                let _ = self.await_earlier();
+                Ok(refusal)
+            }
         }
     }
 

@@ -48,8 +48,8 @@ use crate::{ClientBuilder, Mutex};
 /// round trips. Every write is still fenced, and each call returns only once its own write and the
 /// earlier ones are confirmed. To benefit, give your threads clones of one client.
 ///
-/// A turn has the limits of [`local_handoff`](ClientBuilder::local_handoff), and writes at most
-/// 16 KiB in all, so a value of more than 8 KiB gains nothing.
+/// A turn has the limits of [`local_handoff`](ClientBuilder::local_handoff), and has at most
+/// 16 KiB on its way to the server, so a value of more than 8 KiB gains nothing.
 ///
 /// The price is that a closure can be given a value that is never stored. If that write fails, the
 /// later updates of its turn fail too, with [`ErrorKind::Changed`], or with [`ErrorKind::Lost`] if the

@@ -220,7 +220,7 @@ fn read(
     assert!(transaction.is_read(), "a write must wait for its fences");
     let mut first_half = redis::pipe();
     transaction.prepare(&mut first_half);
-    // Only a client that writes finds this out. Without it, there is nothing to stay open for.
+    // A write can follow only if the server honors `WATCH`, which the client's first write tests.
     let stays_open = connection.has(Capability::Watch) == Some(true);
 
     let mut commands = redis::pipe();
@@ -252,7 +252,8 @@ fn finish(
     budget: Budget,
 ) -> Result<Reply<Commit>, Failure> {
     match &result {
-        // `EXEC` ends the `WATCH` and the `MULTI`, even if it aborts.
+        // `EXEC` ends the `WATCH` and the `MULTI`, even if it aborts. The next request sends one
+        // if a read has left its transaction open.
         Ok((Commit::Committed(_) | Commit::Unreplicated(_) | Commit::Aborted, _)) => {}
         // A late reply to `EXEC` may be pending.
         Err(failure) if failure.delivery == Delivery::MaybeApplied => connection.close(),

@@ -131,6 +131,12 @@ fn stores_that_are_resent_for_a_missing_script_stay_in_order() {
 }
 
 #[test]
+fn stores_that_are_resent_after_a_cut_connection_apply_once() {
+    let cut: Fault = |_, _, admin| admin.run(&["CLIENT", "KILL", "TYPE", "normal"]);
+    explore_turns(cut, &[]);
+}
+
+#[test]
 fn stores_that_a_full_server_rejects_are_retried_in_order() {
     let fill_briefly: Fault = |_, _, admin| {
         admin.run(&["CONFIG", "SET", "maxmemory", "1"]);
