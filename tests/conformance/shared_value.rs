@@ -1,7 +1,9 @@
 //! `SharedValue` on every topology that supports it.
 
+mod histories;
 mod other_writers;
 mod store;
+mod turns;
 mod versions;
 
 use std::collections::BTreeMap;
