@@ -1,5 +1,7 @@
 //! Fenced transactions: nothing commits after another holder has acquired the lock.
 
+mod open_transaction;
+
 use leasehold::LossReason::{FixedLeaseExpired, IndeterminateTransaction, Revoked};
 use redis::{Pipeline, Value, pipe};
 use test_support::Action::{

@@ -1,5 +1,7 @@
 //! twemproxy hangs up on a command that it does not know, and routes a script by its first key.
 
+mod open_transaction;
+
 use std::process::{self, Command, Stdio};
 
 use leasehold::testing::Port;
