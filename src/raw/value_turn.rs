@@ -6,11 +6,14 @@
 //!
 //! Each thread of a turn has a [`ValueTurn`], which is in one of these stages:
 //!
-//! | [`Stage`] | The thread | Its guard ends with | Next stage |
+//! | [`Stage`] | Meaning | The guard ends with | Next stage |
 //! |---|---|---|---|
-//! | `Open` | Holds the lock, and has sent no store | An ordinary handoff or release | Either other |
-//! | `Closed` | Has sent a store, which may have released the lock | A release, unless that has | `HandedOff`, if it was sent for that |
-//! | `HandedOff` | Has passed the lock on, and is waiting for a result | Nothing | None |
+//! | `Open` | The turn has had no store | An ordinary handoff, or a release | Either other |
+//! | `Writing` | This thread or an earlier one has sent a store | A release, unless the store was one | `HandedOff`, with a value |
+//! | `HandedOff` | A later thread has the lock, and this one waits for a result | Nothing | None |
+//!
+//! A thread that has no value to hand on, as after `set`, a long value or a panic, therefore ends a
+//! turn that has written.
 //!
 //! A store that has been handed on is *pending* until its thread gives it a [`Fate`]:
 //!
@@ -74,7 +77,7 @@ pub(super) struct ValueTurn {
 pub(super) enum Stage {
     #[default]
     Open,
-    Closed,
+    Writing,
     HandedOff,
 }
 
@@ -121,15 +124,11 @@ impl Reading {
 impl ValueTurn {
     /// Begins a turn with what its grant has brought.
     pub(super) fn new(reading: Option<Reading>) -> Self {
-        Self::following(None, 0, reading)
-    }
-
-    fn following(earlier: Option<Arc<PendingStore>>, len: usize, reading: Option<Reading>) -> Self {
         Self {
             stage: Stage::Open,
             reading,
-            earlier,
-            len,
+            earlier: None,
+            len: 0,
             own: None,
         }
     }
@@ -175,7 +174,13 @@ impl ValueTurn {
 
     /// Returns the next thread's part, if this one has only read the value.
     pub(super) fn after_read(&self, reading: Reading) -> Self {
-        Self::following(self.earlier.clone(), self.len, Some(reading))
+        Self {
+            stage: self.stage,
+            reading: Some(reading),
+            earlier: self.earlier.clone(),
+            len: self.len,
+            own: None,
+        }
     }
 
     /// Returns the next thread's part, if this one is storing `len` bytes at `place`.
@@ -186,7 +191,13 @@ impl ValueTurn {
             decided: Condvar::new(),
         });
         self.own = Some(store.clone());
-        Self::following(Some(store), self.len + len, Some(reading))
+        Self {
+            stage: Stage::Writing,
+            reading: Some(reading),
+            earlier: Some(store),
+            len: self.len + len,
+            own: None,
+        }
     }
 
     /// Gives this thread's store its `fate`, and wakes the later threads.

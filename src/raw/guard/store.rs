@@ -169,7 +169,7 @@ impl RawGuard {
         if command.after.is_none() {
             self.await_earlier()?;
         }
-        self.turn.stage = Stage::Closed;
+        self.turn.stage = Stage::Writing;
         // The next thread's value will probably be about as long.
         let next = next.filter(|_| self.turn.has_room_for(2 * len) && self.has_successor());
         if next.is_none() && command.after.is_none() {

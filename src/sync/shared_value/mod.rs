@@ -44,12 +44,13 @@ use crate::{ClientBuilder, Mutex};
 /// # A hot value
 ///
 /// Threads of one [`Client`] that update the same value share a *turn* at its lock. Each passes its
-/// result straight to the next closure, without waiting for the server, so the whole turn takes two
-/// round trips. Every write is still fenced, and each call returns only once its own write and the
-/// earlier ones are confirmed. To benefit, give your threads clones of one client.
+/// result straight to the next closure, and their writes are pipelined, so the whole turn takes as
+/// long as two round trips. Every write is still fenced, and each call returns only once its own
+/// write and the earlier ones are confirmed.
 ///
-/// A turn has the limits of [`local_handoff`](ClientBuilder::local_handoff), and has at most
-/// 16 KiB on its way to the server, so a value of more than 8 KiB gains nothing.
+/// To benefit, give your threads clones of one client, and equal options without a `max_hold`, a
+/// fixed lease or a cooldown. A turn lasts for [10 ms](ClientBuilder::local_handoff) or 32 updates.
+/// It has at most 16 KiB on its way to the server, so a value of more than 8 KiB gains nothing.
 ///
 /// The price is that a closure can be given a value that is never stored. If that write fails, the
 /// later updates of its turn fail too, with [`ErrorKind::Changed`], or with [`ErrorKind::Lost`] if the
@@ -199,8 +200,8 @@ impl<T> SharedValue<T> {
         admin::inspect(&self.raw)
     }
 
-    /// Revokes the lock from the update in progress, whose write then fails. Returns `false` if
-    /// there is none.
+    /// Revokes the lock from the updates of the current [turn](Self#a-hot-value). Those that have not
+    /// written yet then fail. Returns `false` if there is none.
     ///
     /// The value is not affected.
     ///
@@ -229,7 +230,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// that case the write may have taken effect, but never twice. If you need to know the
     /// outcome, record an operation ID in the value and look for it in the next update.
     ///
-    /// - [`ErrorKind::Lost`] if the lock was lost before the read or the write.
+    /// - [`ErrorKind::Lost`] if the lock was lost before the read or the write. You can repeat the
+    ///   update.
     /// - [`ErrorKind::Changed`] if [another writer](Self#other-writers) has changed the value, or
     ///   an earlier update of the same [turn](Self#a-hot-value) has failed.
     /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or has a nested field that `T`
