@@ -15,7 +15,7 @@ pub(super) const DATA: &str = "{a}data";
 /// A transaction increments this key.
 pub(super) const COUNT: &str = "{a}count";
 
-pub(super) const WAYS: [Way; 10] = [
+pub(super) const WAYS: [Way; 12] = [
     way("alone", Effect::Grant, alone),
     way("multiplexed", Effect::Grant, multiplexed),
     way("poll", Effect::Grant, poll),
@@ -25,7 +25,9 @@ pub(super) const WAYS: [Way; 10] = [
     way("completion", Effect::Completion, completion),
     way("fenced read", Effect::Read, fenced_read),
     way("transaction", Effect::Commit, transaction),
+    way("resumed transaction", Effect::Commit, resumed_transaction),
     way("shared value", Effect::Completion, shared_value),
+    way("shared turn", Effect::Completion, shared_turn),
 ];
 
 /// What a request does, which is all that a rule may depend on.
@@ -224,7 +226,39 @@ fn transaction(_: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
     }))
 }
 
+/// The write follows a read, and so sends only its second half.
+fn resumed_transaction(_: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
+    let client = warm_client(builder)?;
+    let guard = client.mutex(LOCK).lock()?.into_sendable();
+    let is_writing = AtomicBool::new(false);
+    let is_commit = move |request: &Request| {
+        let is_write = request.contains(COUNT);
+        is_writing.fetch_or(is_write, Ordering::SeqCst) && request.name() == "EXEC"
+    };
+    Ok(Call::new(client, is_commit, move || {
+        guard.transaction::<()>(pipe().get(DATA))?;
+        guard.transaction::<()>(pipe().incr(COUNT, 1))?;
+        Ok(Box::new(move |primary| {
+            stores(primary, guard.lease()) && commits(primary) == 1
+        }))
+    }))
+}
+
 fn shared_value(shard: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
+    increment(shard, builder, |_| {})
+}
+
+/// Another thread is waiting, so the store goes through a multiplexer, and releases nothing.
+fn shared_turn(shard: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
+    increment(shard, builder.local_handoff(LONG_TTL), |client| {
+        let value = client.shared_value::<u32>(COUNT);
+        thread::spawn(move || value.update(|_| {}));
+        eventually("it queues", || leasehold::testing::queued(client) == 1);
+    })
+}
+
+/// Updates a shared value, and calls `in_closure` before the store.
+fn increment(shard: &Arc<Shard>, builder: ClientBuilder, in_closure: fn(&Client)) -> Result<Call> {
     let client = warm_client(builder)?;
     let value = client.shared_value::<u32>(COUNT);
     // This loads the script.
@@ -239,9 +273,10 @@ fn shared_value(shard: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
         }
     };
     let shard = shard.clone();
-    Ok(Call::new(client, is_request, move || {
+    Ok(Call::new(client.clone(), is_request, move || {
         value.update(|count| {
             *count += 1;
+            in_closure(&client);
             // A client that waits for no replica would otherwise lose its lock in a failover.
             if !has_changed.swap(true, Ordering::SeqCst) {
                 shard.wait_for_replication();
