@@ -48,6 +48,7 @@ use crate::options::LeaseOptions;
 use crate::protocol::{Busy, Identity, Sighting};
 use crate::timing::POLL_INTERVAL;
 use crate::transport::Failure;
+use crate::util::clock::BootTime;
 
 /// The queues of one client, by lock key. A queue exists while it has a head.
 #[derive(Default)]
@@ -117,13 +118,22 @@ pub(super) type Promotion = Option<Acquisition>;
 struct LocalWaiter {
     options: LeaseOptions,
     identity: Identity,
+    joined_at: BootTime,
     promote: Sender<Promotion>,
 }
 
-impl LocalWaiter {
-    /// Whether it can take over a lease with these `options`.
-    fn accepts(&self, options: &LeaseOptions) -> bool {
-        self.options == *options
+/// What a handoff asks of the next thread.
+#[derive(Clone, Copy)]
+pub(super) struct Offer<'a> {
+    /// Those of the lease, which the thread must have asked for.
+    pub(super) options: &'a LeaseOptions,
+    /// The age of a shared value that comes along. The thread must have been waiting by then.
+    pub(super) as_of: Option<BootTime>,
+}
+
+impl Offer<'_> {
+    fn suits(self, waiter: &LocalWaiter) -> bool {
+        waiter.options == *self.options && self.as_of.is_none_or(|at| waiter.joined_at <= at)
     }
 }
 
@@ -187,6 +197,7 @@ impl LocalQueues {
         key: &Arc<str>,
         options: LeaseOptions,
         identity: Identity,
+        now: BootTime,
     ) -> Position {
         let (promote, promoted) = bounded(1);
         let mut queues = self.0.lock();
@@ -194,6 +205,7 @@ impl LocalQueues {
             queue.waiters.push_back(LocalWaiter {
                 options,
                 identity,
+                joined_at: now,
                 promote: promote.clone(),
             });
         } else {
@@ -324,22 +336,22 @@ impl Turn {
 impl QueueHead {
     /// Whether [`try_hand_off`](Self::try_hand_off) would succeed now.
     #[cfg(feature = "serde")]
-    pub(super) fn has_successor(&self, options: &LeaseOptions) -> bool {
+    pub(super) fn has_successor(&self, offer: Offer<'_>) -> bool {
         let Some(queues) = &self.queues else {
             return false;
         };
         let queues = queues.0.lock();
         let next = queues[&self.key].waiters.front();
-        next.is_some_and(|next| next.accepts(options))
+        next.is_some_and(|next| offer.suits(next))
     }
 
-    /// Passes this position and the lock to the oldest thread, if that asked for the same
-    /// `options`. Returns whether it did.
+    /// Passes this position and the lock to the oldest thread, if the `offer` suits that.
+    /// Returns whether it did.
     ///
     /// `successor` builds that thread's acquisition. It runs while the queues are locked.
     pub(super) fn try_hand_off(
         &mut self,
-        options: &LeaseOptions,
+        offer: Offer<'_>,
         successor: impl FnOnce(Identity) -> Acquisition,
     ) -> bool {
         let Some(queues) = &self.queues else {
@@ -347,7 +359,7 @@ impl QueueHead {
         };
         let mut queues = queues.0.lock();
         let queue = queues.get_mut(&self.key).expect("a head has a queue");
-        let Some(next) = queue.waiters.pop_front_if(|next| next.accepts(options)) else {
+        let Some(next) = queue.waiters.pop_front_if(|next| offer.suits(next)) else {
             return false;
         };
         // A waiter keeps its receiver until it has left the queue, so this cannot fail.
@@ -392,7 +404,8 @@ mod tests {
         };
         let key = "a".into();
         let head = queues.try_enter(&key).unwrap();
-        let join = |()| queues.join(&key, options.clone(), Identity::default());
+        let now = BootTime::from_nanos(0);
+        let join = |()| queues.join(&key, options.clone(), Identity::default(), now);
         (head, [(); N].map(join))
     }
 

@@ -9,7 +9,7 @@
 //! | [`Stage`] | Meaning | The guard ends with | Next stage |
 //! |---|---|---|---|
 //! | `Open` | The turn has had no store | An ordinary handoff, or a release | Either other |
-//! | `Writing` | This thread or an earlier one has sent a store | A release, unless the store was one | `HandedOff`, with a value |
+//! | `Closed` | The turn has had a store, or the server may be a proxy | A release, unless the store was one | `HandedOff`, with a value |
 //! | `HandedOff` | A later thread has the lock, and this one waits for a result | Nothing | None |
 //!
 //! A thread that has no value to hand on, as after `set`, a long value or a panic, therefore ends a
@@ -40,6 +40,14 @@
 //! retry is about to look for. Only a lease that expires or is revoked gives up that position
 //! sooner, and a retry that then finds no receipt is indeterminate.
 //!
+//! **No call is given a value that is older than itself.** A value goes only to a thread that was
+//! already waiting when the server was asked to read or store it. The comparison in a store would
+//! not be enough, because a call may send none:
+//!
+//! 1. A grant brings a stock of zero, and an operator restocks just after that.
+//! 2. A thread that knows of the restock begins a sale, and is handed the lock.
+//! 3. It finds the item sold out.
+//!
 //! **Nobody waits for a later thread,** so a slow closure delays no earlier update, and there is
 //! no cycle.
 #![cfg_attr(not(feature = "serde"), allow(dead_code))]
@@ -56,7 +64,8 @@ use crate::util::clock::BootTime;
 /// The most bytes that the stores of a turn may carry. They share a connection with other locks,
 /// whose requests would otherwise wait behind them on a narrow link.
 const MAX_TURN_LEN: usize = 16 << 10;
-/// The `PTTL` of a key that does not exist.
+/// The `PTTL` of a key without an expiry, and of one that does not exist.
+const NO_EXPIRY: i64 = -1;
 const NO_KEY: i64 = -2;
 
 /// One thread's part in a turn. Any other kind of lock has the default, which stays `Open`.
@@ -77,7 +86,7 @@ pub(super) struct ValueTurn {
 pub(super) enum Stage {
     #[default]
     Open,
-    Writing,
+    Closed,
     HandedOff,
 }
 
@@ -97,13 +106,25 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    /// Describes the `data` of a store that is about to be sent.
-    pub(crate) fn new(data: Arc<Vec<u8>>, expires_in: Option<Duration>, now: BootTime) -> Self {
-        let value = StoredValue {
-            pttl: expires_in.map_or(-1, |left| left.as_millis() as i64),
-            data: Some(data),
+    /// Returns the value after a store of `data` that is about to be sent, with or without a new
+    /// `expiry`.
+    ///
+    /// A store that keeps an expiry is skipped if the key has gone, and counts as having come just
+    /// before that. It shows nothing about any later time, so its value stays as old as this one.
+    pub(crate) fn replaced(
+        &self,
+        data: Arc<Vec<u8>>,
+        expiry: Option<Duration>,
+        now: BootTime,
+    ) -> Self {
+        let (pttl, as_of) = match expiry {
+            Some(expiry) => (expiry.as_millis() as i64, now),
+            None if self.value.pttl >= 0 => (self.value.pttl, self.as_of),
+            None => (NO_EXPIRY, now),
         };
-        Self { value, as_of: now }
+        let data = Some(data);
+        let value = StoredValue { pttl, data };
+        Self { value, as_of }
     }
 
     /// Returns `None` if there is no key, or if the value was too long to come along.
@@ -133,19 +154,12 @@ impl ValueTurn {
         }
     }
 
-    /// Returns the value that has come with the lock, unless it is known not to have been stored,
-    /// or is too old for a call that `began_at` that time.
-    ///
-    /// A call that changes nothing sends no script, so the server could not correct an old value:
-    ///
-    /// 1. A grant brings a stock of zero, and an operator restocks just after that.
-    /// 2. A thread that knows of the restock begins a sale, and is handed the lock.
-    /// 3. It finds the item sold out.
-    pub(super) fn take_reading(&mut self, began_at: BootTime) -> Option<Reading> {
-        let fate = self.earlier.as_ref().and_then(|store| store.fate());
-        let may_be_stored = fate.is_none_or(|fate| fate == Fate::Stored);
-        let reading = self.reading.take();
-        reading.filter(|reading| may_be_stored && reading.as_of >= began_at)
+    pub(super) fn take_reading(&mut self) -> Option<Reading> {
+        self.reading.take()
+    }
+
+    pub(super) fn as_of(&self) -> Option<BootTime> {
+        self.reading.as_ref().map(|reading| reading.as_of)
     }
 
     /// Whether the turn can carry `len` more bytes.
@@ -192,7 +206,7 @@ impl ValueTurn {
         });
         self.own = Some(store.clone());
         Self {
-            stage: Stage::Writing,
+            stage: Stage::Closed,
             reading: Some(reading),
             earlier: Some(store),
             len: self.len + len,
@@ -245,38 +259,46 @@ impl PendingStore {
 mod tests {
     use super::*;
 
-    fn reading_at(nanos: u64) -> Reading {
-        Reading::new(Arc::default(), None, BootTime::from_nanos(nanos))
+    fn reading(pttl: i64) -> Reading {
+        let value = StoredValue { pttl, data: None };
+        let as_of = BootTime::from_nanos(1);
+        Reading { value, as_of }
     }
 
     /// Returns the parts of a thread that stores at place 3, and of the next one.
     fn handed_on() -> (ValueTurn, ValueTurn) {
         let mut first = ValueTurn::default();
-        let next = first.after_store(3, 10_000, reading_at(5));
+        let next = first.after_store(3, 10_000, reading(NO_EXPIRY));
         (first, next)
     }
 
     #[test]
-    fn value_is_given_only_to_a_call_that_began_before_its_request() {
-        for (began_at, is_given) in [(4, true), (5, true), (6, false)] {
-            let mut turn = ValueTurn::new(Some(reading_at(5)));
-            let reading = turn.take_reading(BootTime::from_nanos(began_at));
-            assert_eq!(reading.is_some(), is_given);
+    fn store_makes_a_value_recent_unless_it_may_be_skipped() {
+        let now = BootTime::from_nanos(2);
+        let second = Some(Duration::from_secs(1));
+        for (pttl, expiry, new_pttl, is_recent) in [
+            (NO_KEY, None, NO_EXPIRY, true),
+            (NO_EXPIRY, None, NO_EXPIRY, true),
+            (50, second, 1000, true),
+            (50, None, 50, false),
+        ] {
+            let new = reading(pttl).replaced(Arc::default(), expiry, now);
+            assert_eq!((new.value.pttl, new.as_of == now), (new_pttl, is_recent));
         }
     }
 
     #[test]
-    fn value_of_a_failed_store_is_not_given() {
+    fn value_of_a_failed_store_is_dropped() {
         let (mut writer, mut turn) = handed_on();
         writer.decide(Fate::Failed);
-        assert!(turn.take_reading(BootTime::from_nanos(0)).is_none());
         assert_eq!(turn.await_earlier(), Fate::Failed);
+        assert!(turn.take_reading().is_none());
     }
 
     #[test]
     fn thread_that_only_reads_passes_on_the_pending_store_and_its_bytes() {
         let (mut writer, reader) = handed_on();
-        let turn = reader.after_read(reading_at(5));
+        let turn = reader.after_read(reading(NO_EXPIRY));
         assert_eq!(turn.pending_place(), Some(3));
         assert!(turn.has_room_for(6384) && !turn.has_room_for(6385));
         writer.decide(Fate::Stored);

@@ -109,3 +109,29 @@ fn shared_value_is_right_or_names_hash_tags(#[values(true, false)] has_tags: boo
     assert_eq!(refusals == 0, has_tags);
     Ok(())
 }
+
+/// The second call begins too late to be given the first one's value, and the proxy would hang up
+/// on a fenced read.
+#[rstest::rstest]
+#[ignore = "long level"]
+fn waiting_update_needs_no_transaction(#[values(0, 1)] step: u32) -> TestResult {
+    let shards = [Server::start()?];
+    let Some(proxy) = Twemproxy::start(&shards, "")? else {
+        return Ok(());
+    };
+    let builder = Client::builder().url(&proxy.url).local_handoff(secs(600));
+    let client = client_with_long_timeouts(builder);
+    // With an expiry to keep, not even a store makes the value more recent.
+    shards[0].query::<()>("SET stock 10 EX 3600");
+    let value = client.shared_value::<u32>("stock");
+    let next = value.clone();
+    let second = value.update(|stock| {
+        *stock -= step;
+        let second = thread::spawn(move || next.update(|stock| *stock -= 1));
+        eventually("it queues", || leasehold::testing::queued(&client) == 1);
+        second
+    })?;
+    join_thread(second)?;
+    assert_eq!(value.get()?, 9 - step);
+    Ok(())
+}

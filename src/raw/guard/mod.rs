@@ -177,7 +177,7 @@ impl RawGuard {
 
     /// Blocks until the earlier stores of the [turn](super::value_turn) have a fate. Fails if the
     /// value that has come with the lock is not known to be stored.
-    pub(crate) fn await_earlier(&mut self) -> Result<()> {
+    fn await_earlier(&mut self) -> Result<()> {
         // After a fork, their threads do not exist.
         if self.client.context.is_forked() {
             return self.lease.check_promptly();

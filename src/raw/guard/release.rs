@@ -18,7 +18,7 @@ use crate::protocol::{Cleanup, Crash, Holder, Outcome, Ownership, Release};
 use crate::raw::client::ClientInner;
 use crate::raw::exit_state::Unfinished;
 use crate::raw::lease::{Lease, LeaseState, Watchdog};
-use crate::raw::local_queue::QueueHead;
+use crate::raw::local_queue::{Offer, QueueHead};
 use crate::raw::request::Acquisition;
 use crate::raw::value_turn::{Stage, ValueTurn};
 use crate::telemetry::EventKind;
@@ -337,7 +337,11 @@ pub(super) fn hand_off(
     turn: ValueTurn,
 ) -> bool {
     let previous = &lease.acquisition;
-    head.try_hand_off(&lease.request.options, |identity| Acquisition {
+    let offer = Offer {
+        options: &lease.request.options,
+        as_of: turn.as_of(),
+    };
+    head.try_hand_off(offer, |identity| Acquisition {
         holder: Holder {
             // The server leaves a gap after each token, with room for `MAX_HANDOFFS` of these.
             fencing_token: FencingToken::new(previous.holder.fencing_token.get() + 1),

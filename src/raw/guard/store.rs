@@ -22,20 +22,28 @@ use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{
     Change, Expected, Owner, Ownership, Store, StoreReply, holder_beside, mutex_conflict,
 };
+use crate::raw::local_queue::Offer;
 use crate::raw::value_turn::{Fate, Reading, Stage, ValueTurn};
 use crate::transport::{Budget, Cause, Command, Failure, Pipeline, Subscriber};
-use crate::util::clock::BootTime;
 
 impl RawGuard {
-    /// Returns the shared value, if it has come with the lock and is recent enough for a call that
-    /// `began_at` that time. Otherwise, this waits until no earlier store can change it any longer.
-    pub(crate) fn take_reading(&mut self, began_at: BootTime) -> Option<Reading> {
-        let reading = self.turn.take_reading(began_at);
-        if reading.is_none() {
-            // A loss shows at the next use of the lease, and no other failure matters.
-            let _ = self.await_earlier();
+    /// Returns the shared value, if it has come with the lock. Fails if that is already known not to
+    /// have been stored.
+    pub(crate) fn take_reading(&mut self) -> Result<Option<Reading>> {
+        if self.turn.pending_place().is_none() {
+            self.catch_up()?;
         }
-        reading
+        // After an ordinary handoff, the next thread needs a transaction to read the value.
+        if self.may_be_behind_shards() {
+            self.turn.stage = Stage::Closed;
+        }
+        Ok(self.turn.take_reading())
+    }
+
+    /// Blocks until the earlier stores of the turn have a result. Fails if they have failed.
+    pub(crate) fn catch_up(&mut self) -> Result<()> {
+        let result = self.await_earlier();
+        self.lease.delay_error(result)
     }
 
     /// Whether [`check_shard`](Self::check_shard) could fail.
@@ -68,7 +76,7 @@ impl RawGuard {
     /// if that value is not known to be stored.
     pub(crate) fn leave_unchanged(mut self, next: Option<Reading>) -> Result<()> {
         let lease = self.lease.clone();
-        let result = self.offer(next).and_then(|()| self.await_earlier());
+        let result = self.try_pass_on(next).and_then(|()| self.await_earlier());
         if self.turn.stage == Stage::HandedOff {
             self.conclude_release();
         }
@@ -77,10 +85,10 @@ impl RawGuard {
     }
 
     /// Hands the lease off with an unchanged value, if a thread is waiting for it.
-    fn offer(&mut self, next: Option<Reading>) -> Result<()> {
+    fn try_pass_on(&mut self, next: Option<Reading>) -> Result<()> {
         if let Some(reading) = next
             && self.lease.is_held()
-            && self.has_successor()
+            && self.has_successor(&reading)
         {
             self.join_watchdog()?;
             self.pass_on(self.turn.after_read(reading));
@@ -169,9 +177,9 @@ impl RawGuard {
         if command.after.is_none() {
             self.await_earlier()?;
         }
-        self.turn.stage = Stage::Writing;
+        self.turn.stage = Stage::Closed;
         // The next thread's value will probably be about as long.
-        let next = next.filter(|_| self.turn.has_room_for(2 * len) && self.has_successor());
+        let next = next.filter(|next| self.turn.has_room_for(2 * len) && self.has_successor(next));
         if next.is_none() && command.after.is_none() {
             return self.send_store(command);
         }
@@ -229,12 +237,16 @@ impl RawGuard {
         Ok(reply(budget))
     }
 
-    /// Whether a thread is waiting that could take the lease over.
-    fn has_successor(&self) -> bool {
+    /// Whether a thread is waiting that could take the lease over with `reading`.
+    fn has_successor(&self, reading: &Reading) -> bool {
         let state = &self.lease.state;
+        let offer = Offer {
+            options: &state.request.options,
+            as_of: Some(reading.as_of),
+        };
         let registrations = state.registrations.lock();
         let head = registrations.queue_head.as_ref();
-        head.is_some_and(|head| head.has_successor(&state.request.options))
+        head.is_some_and(|head| head.has_successor(offer))
             && can_hand_off(state, self.client.settings.local_handoff)
     }
 

@@ -276,6 +276,9 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// Like [`update`](Self::update), but waits for the lock with the timeout and cancellation
     /// token of a [`Wait`].
     ///
+    /// They no longer apply once the closure has been called. The update then rides out any outage,
+    /// until its own write and the earlier ones of its [turn](Self#a-hot-value) have a result.
+    ///
     /// # Errors
     ///
     /// [`ErrorKind::WouldBlock`], [`ErrorKind::TimedOut`] or [`ErrorKind::Cancelled`] if the wait
@@ -338,9 +341,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         wait: impl Into<Wait>,
         f: impl FnOnce(&mut T) -> Result<R, E>,
     ) -> Result<R, E> {
-        let began_at = self.now();
         let mut guard = self.lock_for_write(MAX_INLINE_LEN, &wait.into())?;
-        let old = match guard.take_reading(began_at) {
+        let old = match guard.take_reading()? {
             Some(reading) if reading.value.data.is_some() => reading,
             _ => self.read_fenced(&guard)?,
         };
@@ -564,7 +566,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
             may_expire_from: left.map(|left| Instant::now() + self.time_until_expiry_counts(left)),
         };
         let json = Arc::new(json);
-        let new = Reading::new(json.clone(), self.expiry.or(left), now);
+        let new = old.replaced(json.clone(), self.expiry, now);
         let change = self.change(json, left.is_some());
         if change.fits_in_script(Some(&expected)) {
             guard.store(self.key.clone(), change, Some(expected), Some(new))?;
@@ -587,11 +589,10 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// Takes the lock and applies `change`, whatever is stored, unless that is a mutex. Returns
     /// whether a deleted value existed.
     fn overwrite(&self, change: Change) -> Result<bool> {
-        let began_at = self.now();
         let mut guard = self.lock_for_write(MUTEX_PREFIX_LEN, &Wait::default())?;
         // This change has to follow the earlier ones, but does not depend on their success.
-        let _ = guard.await_earlier();
-        let granted = guard.take_reading(began_at).map(|reading| reading.value);
+        let _ = guard.catch_up();
+        let granted = guard.take_reading()?.map(|reading| reading.value);
         if let Some(StoredValue { pttl: 0.., data }) = &granted {
             self.check_not_a_mutex(data.as_deref().map(Vec::as_slice))?;
         }
@@ -612,7 +613,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         change: Change,
         expected: Option<Expected>,
     ) -> Result<bool> {
-        guard.await_earlier()?;
+        guard.catch_up()?;
         let write = change.into_pipeline(&self.key);
         let leases = [guard.lease()];
         match (transaction_if(&leases, expected.as_ref(), &write), expected) {

@@ -607,9 +607,11 @@ fn run_with_expiries(fixture: &Fixture, expiries: [Option<Duration>; 2], between
         Some(expiry) => fixture.value.clone().with_expiry(expiry),
         None => fixture.value.clone(),
     });
-    let first = Paused::spawn(first, Write("a"));
-    first.wait_for_closure();
+    // A kept expiry lets only those threads join a turn that were waiting when the value was read.
+    let holder = fixture.begin(Read);
+    let first = fixture.enqueue(|_| Paused::spawn(first, Write("a")));
     let second = fixture.enqueue(|_| Paused::spawn(second, Write("b")));
+    assert_saw(holder.resume(), INITIAL);
     assert_saw(first.resume(), INITIAL);
     second.wait_for_closure();
     between();
@@ -646,12 +648,28 @@ fn value_that_expires_in_the_middle_of_a_turn_stays_expired() {
 fn value_that_expires_before_the_first_store_stays_expired() {
     let fixture = Fixture::start();
     fixture.servers.query::<()>("EXPIRE stock 3600");
-    let first = fixture.begin(Write("a"));
+    let holder = fixture.begin(Read);
+    let first = fixture.queue_paused(Write("a"));
     let second = fixture.queue(Write("b"));
+    assert_saw(holder.resume(), INITIAL);
+    first.wait_for_closure();
     fixture.servers.query::<()>("EXPIRE stock 0");
     assert_saw(first.resume(), INITIAL);
     assert_saw(second, "a");
     assert_eq!(fixture.stored(), None);
+}
+
+/// The first store is skipped, so its value must not reach a call that began after the expiry.
+#[test]
+fn update_that_begins_after_the_expiry_starts_from_the_default() {
+    let fixture = Fixture::start();
+    fixture.servers.query::<()>("EXPIRE stock 3600");
+    let first = fixture.begin(Write("a"));
+    fixture.servers.query::<()>("EXPIRE stock 0");
+    let second = fixture.queue(Write("b"));
+    assert_saw(first.resume(), INITIAL);
+    assert_saw(second, "");
+    fixture.assert_ends_with("b");
 }
 
 /// Such an update sends no store, so nothing would reveal that its value is out of date.
