@@ -3,6 +3,7 @@
 //! The acquire brings the value, and [`Store`] writes it and releases the lock. Lua copies what
 //! passes through a script, and scripts share connections, so a long value takes neither way.
 
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ use crate::transport::{Command, Invocation, KeyGroup, Policy, Scope};
 pub(crate) const MAX_INLINE_LEN: usize = 16 << 10;
 /// How much of a value tells it from a mutex, whose own is always shorter.
 pub(crate) const MUTEX_PREFIX_LEN: usize = 64;
+/// An [`Edit`] that would keep less than this sends the whole value, which costs the server less.
+const MIN_KEPT_LEN: usize = 512;
 /// How much of a client's ID tells its receipt from those of the others.
 const CLIENT_ID_LEN: usize = 10;
 
@@ -79,18 +82,16 @@ impl Expiry {
 }
 
 impl Change {
-    /// Returns how many bytes it writes.
-    pub(crate) fn len(&self) -> usize {
-        match self {
-            Self::Set { json, .. } => json.len(),
-            Self::Delete => 0,
-        }
-    }
-
     /// Whether [`Store`] can make this change to the `expected` value.
     pub(crate) fn fits_in_script(&self, expected: Option<&Expected>) -> bool {
+        let new = match self {
+            Self::Set { json, .. } => Some(json),
+            Self::Delete => None,
+        };
         let old = expected.and_then(|expected| expected.data.as_ref());
-        self.len() <= MAX_INLINE_LEN && old.is_none_or(|old| old.len() <= MAX_INLINE_LEN)
+        new.into_iter()
+            .chain(old)
+            .all(|json| json.len() <= MAX_INLINE_LEN)
     }
 
     /// Returns the same change for a transaction. Its one reply is `true` if a deleted value existed.
@@ -132,6 +133,62 @@ pub(crate) struct Store {
     /// Set while a cluster migrates the slot, when a script can use only keys that exist. It then
     /// neither releases the lock nor leaves a receipt.
     pub(crate) is_migrating: bool,
+}
+
+impl Store {
+    /// Returns how many bytes of the value it sends.
+    pub(crate) fn sent_len(&self) -> usize {
+        self.edit(self.may_be_missing()).middle.len()
+    }
+
+    fn may_be_missing(&self) -> bool {
+        self.expected.as_ref().is_some_and(Expected::may_be_missing)
+    }
+
+    /// The script compares the old value first, so it can take the unchanged ends from there. The
+    /// exception is a write with a new expiry, which goes ahead even if that value `may_be_missing`.
+    fn edit(&self, may_be_missing: bool) -> Edit<'_> {
+        let Change::Set { json, expiry } = &self.change else {
+            return Edit::default();
+        };
+        let may_recreate = may_be_missing && matches!(expiry, Expiry::After(_));
+        let old = self.expected.as_ref().and_then(|it| it.data.as_ref());
+        match old {
+            Some(old) if !may_recreate => Edit::between(old, json),
+            _ => Edit::between(&[], json),
+        }
+    }
+}
+
+/// A new value, as the bytes that go between both ends of the old one. An update often changes only
+/// a small part of a value, and sending just that lets many more of them share a turn.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Edit<'a> {
+    prefix_len: usize,
+    middle: &'a [u8],
+    suffix_len: usize,
+}
+
+impl<'a> Edit<'a> {
+    fn between(old: &[u8], new: &'a [u8]) -> Self {
+        let is_same = |(old, new): &(&u8, &u8)| old == new;
+        let prefix_len = iter::zip(old, new).take_while(is_same).count();
+        // The two ends must not overlap in either value.
+        let old_rest = old[prefix_len..].iter().rev();
+        let new_rest = new[prefix_len..].iter().rev();
+        let suffix_len = iter::zip(old_rest, new_rest).take_while(is_same).count();
+        if prefix_len + suffix_len < MIN_KEPT_LEN {
+            return Self {
+                middle: new,
+                ..Self::default()
+            };
+        }
+        Self {
+            prefix_len,
+            middle: &new[prefix_len..new.len() - suffix_len],
+            suffix_len,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,14 +247,19 @@ impl Command for Store {
             .arg(self.place)
             .optional_arg(self.after)
             .arg(self.releases);
-        let call = match &self.expected {
-            Some(expected) => call.arg(digest(expected)).arg(expected.may_be_missing()),
-            None => call.arg("none").arg(false),
+        // This depends on the time, so the edit and the script must get the same answer.
+        let may_be_missing = self.may_be_missing();
+        let call = call
+            .optional_arg(self.expected.as_ref().map(digest))
+            .arg(may_be_missing);
+        let Change::Set { expiry, .. } = &self.change else {
+            return call;
         };
-        match &self.change {
-            Change::Set { json, expiry } => call.arg(&**json).arg(expiry.options()),
-            Change::Delete => call,
-        }
+        let edit = self.edit(may_be_missing);
+        call.arg(edit.prefix_len)
+            .arg(edit.middle)
+            .arg(edit.suffix_len)
+            .arg(expiry.options())
     }
 
     /// It writes only while its owner holds the lock, and no other change has that owner ID and
@@ -271,4 +333,30 @@ pub(crate) fn check_not_a_mutex(key: &str, stored: &[u8]) -> Result<()> {
 pub(crate) fn mutex_conflict(key: &str) -> Error {
     let message = format!("key {key:?} holds a mutex of the same name");
     Error::new(ErrorKind::KeyConflict, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn edit_sends_only_what_lies_between_the_unchanged_ends() {
+        let pad = "x".repeat(MIN_KEPT_LEN);
+        for (old, new, middle) in [
+            ("P1P", "P2P", "2"),
+            ("10P", "9P", "9"),
+            ("[P]", "[P,1]", ",1"),
+            ("P", "Px", "x"),
+            ("Px", "P", ""),
+            ("1P1", "2P2", "2P2"),
+            ("[1]", "[2]", "[2]"),
+            ("", "P", "P"),
+        ] {
+            let [old, new, middle] = [old, new, middle].map(|text| text.replace('P', &pad));
+            let edit = Edit::between(old.as_bytes(), new.as_bytes());
+            assert_eq!(edit.middle, middle.as_bytes());
+            let suffix = &old[old.len() - edit.suffix_len..];
+            assert_eq!([&old[..edit.prefix_len], &middle, suffix].concat(), new);
+        }
+    }
 }

@@ -170,7 +170,7 @@ impl RawGuard {
         next: Option<Reading>,
     ) -> Result<StoreReply> {
         self.lease.check_promptly()?;
-        let len = command.change.len();
+        let len = command.sent_len();
         if self.turn.has_room_for(len) {
             command.after = self.turn.pending_place();
         }
@@ -178,13 +178,13 @@ impl RawGuard {
             self.await_earlier()?;
         }
         self.turn.stage = Stage::Closed;
-        // The next thread's value will probably be about as long.
+        // The next thread's store will probably be about as long.
         let next = next.filter(|next| self.turn.has_room_for(2 * len) && self.has_successor(next));
         if next.is_none() && command.after.is_none() {
             return self.send_store(command);
         }
 
-        let result = self.submit(command, next)?;
+        let result = self.submit(command, len, next)?;
         // Any retry follows the earlier store's confirmation. It must not ask for the receipt too,
         // because a store during a slot migration leaves none.
         command.after = None;
@@ -216,11 +216,12 @@ impl RawGuard {
         }
     }
 
-    /// Makes one attempt at `command`, and hands off the `next` value before awaiting the reply.
-    /// The stores of a turn all take the same multiplexer, so they normally arrive in order.
+    /// Makes one attempt at `command`, which sends `len` bytes, and hands off the `next` value before
+    /// awaiting the reply. The stores of a turn take one multiplexer, so they normally stay in order.
     fn submit(
         &mut self,
         command: &mut Store,
+        len: usize,
         next: Option<Reading>,
     ) -> Result<Result<StoreReply, Failure>> {
         self.join_watchdog()?;
@@ -230,7 +231,6 @@ impl RawGuard {
         let primaries = backend.primaries()?;
         let reply = primaries.begin(command.clone(), budget, &mut Pipeline::eager());
         if let Some(reading) = next {
-            let len = command.change.len();
             let turn = self.turn.after_store(command.place, len, reading);
             self.pass_on(turn);
         }

@@ -50,7 +50,8 @@ use crate::{ClientBuilder, Mutex};
 ///
 /// To benefit, give your threads clones of one client, and equal options without a `max_hold`, a
 /// fixed lease or a cooldown. A turn lasts for [10 ms](ClientBuilder::local_handoff) or 32 updates.
-/// It has at most 16 KiB on its way to the server, so a value of more than 8 KiB gains nothing.
+/// It also ends once it has sent 16 KiB. Each write sends the part of the JSON from its first change
+/// to its last, and a value of more than 16 KiB gains nothing.
 ///
 /// The price is that a closure can be given a value that is never stored. If that write fails, the
 /// later updates of its turn fail too, with [`ErrorKind::Changed`], or with [`ErrorKind::Lost`] if the
@@ -64,7 +65,7 @@ use crate::{ClientBuilder, Mutex};
 /// expires unless you [set an expiry](Self::with_expiry).
 ///
 /// The JSON can have up to 512 MiB, which is the limit of a Redis string, and up to 127 levels of
-/// arrays and objects. Every update transfers the whole value, so keep it small.
+/// arrays and objects. Every update reads the whole value, so keep it small.
 ///
 /// Do not give a [`Mutex`] and a value the same name. They would use the same key, so a write could
 /// destroy the mutex. A call that finds the mutex held fails with [`ErrorKind::KeyConflict`].

@@ -579,7 +579,7 @@ fn stores_of_a_turn_total_at_most_16_kib(#[case] len: usize, #[case] threads: us
     let first = fixture.begin(Write("a"));
     let mut updates = Vec::new();
     for number in 0..threads {
-        let write = move |text: &mut String| *text = format!("{number:len$}");
+        let write = move |text: &mut String| *text = format!("{number:02}").repeat(len / 2);
         updates.push(fixture.enqueue(|value| thread::spawn(move || value.update(write))));
     }
     assert_saw(first.resume(), INITIAL);
@@ -597,6 +597,53 @@ fn stores_of_a_turn_total_at_most_16_kib(#[case] len: usize, #[case] threads: us
         assert!(total <= 16 << 10, "a turn has stored {total} bytes");
     }
     assert!(turns.values().any(|values| values.len() > 1));
+    Ok(())
+}
+
+#[test]
+fn small_changes_to_a_large_value_share_a_turn() -> TestResult {
+    let fixture = Fixture::start();
+    let mut expected = "é".repeat(7500);
+    fixture.value.set(&expected)?;
+    fixture.proxy().reset_counts();
+    let edits: [fn(&mut String); 4] = [
+        |text| text.insert(0, 'a'),
+        |text| text.push('z'),
+        // This changes only one byte of the character.
+        |text| text.replace_range(7001..7003, "è"),
+        |text| text.truncate(9001),
+    ];
+    let holder = fixture.begin(Read);
+    let spawn = |edit| fixture.enqueue(|value| thread::spawn(move || value.update(edit)));
+    let updates = edits.map(spawn);
+    join_thread(holder.resume())?;
+    updates.into_iter().try_for_each(join_thread)?;
+
+    for edit in edits {
+        edit(&mut expected);
+    }
+    fixture.assert_ends_with(&expected);
+    assert_eq!(fixture.proxy().count(is_acquire), 1);
+    let is_long = |request: &Request| request.args.iter().any(|arg| arg.len() > 100);
+    assert_eq!(fixture.proxy().count(|it| is_store(it) && is_long(it)), 0);
+    Ok(())
+}
+
+/// The script has no old value to take the unchanged part from.
+#[test]
+fn large_value_that_expires_during_its_update_is_written_whole() -> TestResult {
+    let fixture = Fixture::start();
+    let text = "x".repeat(5000);
+    fixture.value.set(&text)?;
+    // The value expires within one I/O timeout, so a missing key counts as expired.
+    let builder = fixture.servers.builder().io_timeout(secs(60)).ttl(HOUR);
+    let value = builder.build()?.shared_value::<String>(NAME);
+    fixture.servers.query::<()>("EXPIRE stock 59");
+    value.with_expiry(HOUR).update(|text| {
+        text.push('y');
+        fixture.servers.query::<()>("EXPIRE stock 0");
+    })?;
+    fixture.assert_ends_with(&(text + "y"));
     Ok(())
 }
 

@@ -16,7 +16,10 @@ local releases = ARGV[5] == '1'
 -- The SHA-1 of what an update has read. `set` and `remove` have read nothing.
 local digest = ARGV[6] ~= 'none' and ARGV[6]
 local may_be_missing = ARGV[7] == '1'
-local FIRST_OF_SET = 8 -- from here on, the arguments of SET after the key, or none to delete it
+-- The new value is `middle`, between this many bytes of each end of the old one. These and the
+-- options of SET are omitted to delete the key.
+local prefix_length, middle, suffix_length = tonumber(ARGV[8]), ARGV[9], tonumber(ARGV[10])
+local FIRST_OPTION = 11
 
 -- The record's field `receipts` has a *receipt* for each client's latest write, newest first.
 -- Without it, a request that is resent after a stall could not tell its own release from a lost
@@ -69,8 +72,12 @@ end
 
 -- This must be the first write, so that a server that is out of memory rejects it.
 local existed = 1
-if ARGV[FIRST_OF_SET] then
-  redis.call('SET', key, (table.unpack or unpack)(ARGV, FIRST_OF_SET))
+if middle then
+  local new = middle
+  if prefix_length + suffix_length > 0 then
+    new = string.sub(old, 1, prefix_length) .. middle .. string.sub(old, #old - suffix_length + 1)
+  end
+  redis.call('SET', key, new, (table.unpack or unpack)(ARGV, FIRST_OPTION))
 else
   existed = redis.call('DEL', key)
 end

@@ -153,7 +153,12 @@ const VALUE_CALLS: &[Call] = &[
         "b,500,me,channel=c,none,none,64",
         BUSY,
     ),
-    ("value/store", STORE, "a,x,0,none,1,,1,7,PX,5000", STORED),
+    (
+        "value/store",
+        STORE,
+        "a,x,0,none,1,,1,0,7,0,PX,5000",
+        STORED,
+    ),
     (
         "mutex/acquire",
         VALUE,
@@ -162,15 +167,25 @@ const VALUE_CALLS: &[Call] = &[
     ),
     // Two threads share the turn of `b`. The second one's store arrives first, and then again.
     ("value/store", STORE, "b,y,1,0,1,none,0", r#"Text("early")"#),
-    ("value/store", STORE, "b,y,0,none,0,none,0,8,PX,5000", KEPT),
+    (
+        "value/store",
+        STORE,
+        "b,y,0,none,0,none,0,0,8,0,PX,5000",
+        KEPT,
+    ),
     ("value/store", STORE, "b,y,1,0,1,none,0", STORED),
     (
         "value/store",
         STORE,
-        "b,y,0,none,0,none,0,8,PX,5000",
+        "b,y,0,none,0,none,0,0,8,0,PX,5000",
         STORED,
     ),
-    ("value/store", STORE, "a,x,0,none,1,,1,7,PX,5000", STORED),
+    (
+        "value/store",
+        STORE,
+        "a,x,0,none,1,,1,0,7,0,PX,5000",
+        STORED,
+    ),
     (
         "value/store",
         STORE,

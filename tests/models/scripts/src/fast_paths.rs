@@ -36,8 +36,8 @@ fn mutex_calls() -> BoxedStrategy<Step> {
         1 => call("mutex/acquire", &["ID,500,me,none,none,TOKEN NOW 500 60000 - owner=c"]),
         4 => call("mutex/release", &["ID", "ID", "ID", "ID,none,100", "ID,cause=panicked"]),
         2 => call("value/store", &[
-            "ID,x,0,none,1,none,0,7,PX,5000",
-            "ID,y,0,none,0,,1,7,PX,5000",
+            "ID,x,0,none,1,none,0,0,7,0,PX,5000",
+            "ID,y,0,none,0,,1,0,7,0,PX,5000",
             "ID,y,1,0,1,none,0",
             "ID,x,0,none,1,none,0",
         ]),
