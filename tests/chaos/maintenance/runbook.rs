@@ -143,7 +143,8 @@ fn replica_with_a_link_is_not_in_sync_until_it_has_the_latest_write() {
     assert!(exists(&mut replica.connection(), "latest"));
 }
 
-/// A client pauses for the two restarts and for the failover, which is the longest of the three.
+/// A client pauses for the replica's restart, and for longer in the failover. It is not waiting for
+/// the old primary when that restarts.
 #[test]
 #[ignore = "needs a quiet machine"]
 fn serial_upgrade_pauses_for_a_quick_restart_only_while_that_lasts() -> TestResult {
@@ -171,6 +172,6 @@ fn serial_upgrade_pauses_for_a_quick_restart_only_while_that_lasts() -> TestResu
             .iter()
             .all(|&pause| pause <= servers.downtime + ms(250))
     );
-    assert!(pauses.iter().sum::<Duration>() <= secs(6));
+    assert!(pauses.iter().sum::<Duration>() <= servers.downtime + secs(1));
     Ok(())
 }
