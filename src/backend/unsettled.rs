@@ -1,9 +1,10 @@
 //! The releases and rollbacks that a planned failover could still undo.
 //!
-//! Waiting for replicas would double their cost, so only a client's last guard does. The old primary
-//! keeps confirming them for a second after a replica has been promoted, and the new one would keep
-//! the locks until their leases expire. Each is therefore remembered until the replicas are known to
-//! have it, and the `background` worker sends it again if the primary is replaced instead.
+//! Waiting for replicas would double their cost, so only a client's last guard does. The old
+//! primary keeps confirming them for a second after a replica has been promoted, and the new one
+//! would keep the locks until their leases expire. Each is therefore remembered until the replicas
+//! are known to have it, and the `background` worker sends it again if the primary is replaced
+//! instead.
 
 use std::time::{Duration, Instant};
 

@@ -46,8 +46,8 @@ pub(super) fn escape(text: &str) -> String {
     text.replace('%', "%25").replace(' ', "%20")
 }
 
-/// Encodes a duration, in an entry or as an argument. It rounds up, so that a lease is never shorter
-/// on the server than the client believes.
+/// Encodes a duration, in an entry or as an argument. It rounds up, so that a lease is never
+/// shorter on the server than the client believes.
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

@@ -73,8 +73,8 @@ impl Command for Downgrade {
             .arg(self.reader.encode())
     }
 
-    /// A late copy finds the writer gone, so it cannot add another reader. If a failover undid this,
-    /// the reader would lose its lease, and the writer's would remain.
+    /// A late copy finds the writer gone, so it cannot add another reader. If a failover undid
+    /// this, the reader would lose its lease, and the writer's would remain.
     fn policy(&self) -> Policy {
         Policy {
             primary_check: PrimaryCheck::Always,

@@ -146,7 +146,8 @@ impl Store {
     }
 
     /// The script compares the old value first, so it can take the unchanged ends from there. The
-    /// exception is a write with a new expiry, which goes ahead even if that value `may_be_missing`.
+    /// exception is a write with a new expiry, which goes ahead even if that value
+    /// `may_be_missing`.
     fn edit(&self, may_be_missing: bool) -> Edit<'_> {
         let Change::Set { json, expiry } = &self.change else {
             return Edit::default();
@@ -309,8 +310,8 @@ pub(crate) fn only_if(expected: &Expected, write: &Pipeline) -> Pipeline {
     pipeline
 }
 
-/// Returns a request whose reply is the holder of the lock with `keys`, as seen from the server that
-/// has the value at `key`. A proxy routes a script by its first key.
+/// Returns a request whose reply is the holder of the lock with `keys`, as seen from the server
+/// that has the value at `key`. A proxy routes a script by its first key.
 pub(crate) fn holder_beside(key: &str, keys: &Keys) -> Vec<u8> {
     let mut request = redis::cmd("EVAL");
     request.arg("return redis.call('GET', KEYS[2])");

@@ -1,15 +1,15 @@
 //! A *turn*: one grant of a shared value's lock, which the threads of a client use in sequence.
 //!
 //! A thread that has a successor does not wait for its store. It submits the script without a
-//! release, hands off the lease and the new value, and only then awaits the reply. The last thread's
-//! store releases the lock, so the whole turn takes two round trips.
+//! release, hands off the lease and the new value, and only then awaits the reply. The last
+//! thread's store releases the lock, so the whole turn takes two round trips.
 //!
 //! Each thread of a turn has a [`ValueTurn`], which is in one of these stages:
 //!
 //! | [`Stage`] | Meaning | The guard ends with | Next stage |
 //! |---|---|---|---|
 //! | `Open` | The turn has had no store | An ordinary handoff, or a release | Either other |
-//! | `Closed` | The turn has had a store, or the server may be a proxy | A release, unless the store was one | `HandedOff`, with a value |
+//! | `Closed` | The turn has had a store, or the server may be a proxy | A release, unless a store has included that | `HandedOff`, with a value |
 //! | `HandedOff` | A later thread has the lock, and this one waits for a result | Nothing | None |
 //!
 //! A thread that has no value to hand on, as after `set`, a long value or a panic, therefore ends a
@@ -32,8 +32,8 @@
 //!
 //! **A fate is final for the whole turn so far.** A thread sets it only after it has joined its
 //! watchdog, and after the store before its own has a fate. Waiting for one store therefore waits
-//! for all earlier ones. None of their watchdogs outlives the release, unless it has been stuck for a
-//! whole timeout.
+//! for all earlier ones. None of their watchdogs outlives the release, unless it has been stuck for
+//! a whole timeout.
 //!
 //! **A receipt lasts as long as it is needed.** The last thread stays the head of the local queue
 //! until every store has a fate. The client's next turn could otherwise replace the receipt that a

@@ -1,6 +1,5 @@
-//! A Redis client that tells whether a write counts. A reader who is after the locks needs only this
-//! page and `node/confirmation.rs`. Nothing here imports `protocol`, `backend` or
-//! `raw`.
+//! A Redis client that tells whether a write counts. A reader who is after the locks needs only
+//! this page and `node/confirmation.rs`. Nothing here imports `protocol`, `backend` or `raw`.
 //!
 //! # Sending
 //!
@@ -28,8 +27,8 @@
 //!   that has been replaced is such a failure.
 //!
 //! Within its budget, a request follows redirects, and is sent once more with a missing script, on
-//! another socket, and to a new primary. One that may have been applied is resent only if its policy
-//! allows that, and an `EXEC` never is. Riding out a longer outage is up to the caller.
+//! another socket, and to a new primary. One that may have been applied is resent only if its
+//! policy allows that, and an `EXEC` never is. Riding out a longer outage is up to the caller.
 //!
 //! # Inside
 //!

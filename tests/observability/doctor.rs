@@ -329,7 +329,8 @@ fn reports_each_answer_if_one_sentinel_disagrees() -> TestResult {
     Ok(())
 }
 
-/// After Sentinel's failover, both servers are primaries for ten seconds, and a proxy may pick either.
+/// After Sentinel's failover, both servers are primaries for ten seconds, and a proxy may pick
+/// either.
 #[test]
 fn reports_sentinels_that_the_client_does_not_ask() -> TestResult {
     const WATCHED: &str = "is watched by sentinels";

@@ -55,7 +55,8 @@ impl NodeChecks<'_> {
         }
     }
 
-    /// Reports a server that does not list its replicas, and returns how many `WAIT` counts, if it can.
+    /// Reports a server that does not list its replicas, and returns how many `WAIT` counts, if it
+    /// can.
     fn count_hidden_replicas(&mut self) -> Result<Option<u64>> {
         let count = match self
             .node

@@ -27,8 +27,8 @@ use crate::raw::value_turn::{Fate, Reading, Stage, ValueTurn};
 use crate::transport::{Budget, Cause, Command, Failure, Pipeline, Subscriber};
 
 impl RawGuard {
-    /// Returns the shared value, if it has come with the lock. Fails if that is already known not to
-    /// have been stored.
+    /// Returns the shared value, if it has come with the lock. Fails if that is already known not
+    /// to have been stored.
     pub(crate) fn take_reading(&mut self) -> Result<Option<Reading>> {
         if self.turn.pending_place().is_none() {
             self.catch_up()?;
@@ -52,8 +52,8 @@ impl RawGuard {
         primaries.is_ok_and(|it| it.possible_proxy().is_some())
     }
 
-    /// Fails if a proxy keeps the value at `key` on another server than its lock, because it ignores
-    /// hash tags. The lock's scripts would then see a value that nobody else does.
+    /// Fails if a proxy keeps the value at `key` on another server than its lock, because it
+    /// ignores hash tags. The lock's scripts would then see a value that nobody else does.
     pub(crate) fn check_shard(&self, key: &str, budget: Budget) -> Result<()> {
         let Some(node) = self.client.backend.primaries()?.possible_proxy() else {
             return Ok(());
@@ -138,7 +138,8 @@ impl RawGuard {
         lease.delay_error(Err(error.or_about(lease.subject())))
     }
 
-    /// Ends the guard after its store. If the script has kept the lock for nobody, this releases it.
+    /// Ends the guard after its store. If the script has kept the lock for nobody, this releases
+    /// it.
     fn finish_stored(mut self, is_released: bool) {
         // The earlier stores have been applied, whatever their own threads find out.
         self.turn.await_earlier();
@@ -216,8 +217,9 @@ impl RawGuard {
         }
     }
 
-    /// Makes one attempt at `command`, which sends `len` bytes, and hands off the `next` value before
-    /// awaiting the reply. The stores of a turn take one multiplexer, so they normally stay in order.
+    /// Makes one attempt at `command`, which sends `len` bytes, and hands off the `next` value
+    /// before awaiting the reply. The stores of a turn take one multiplexer, so they normally stay
+    /// in order.
     fn submit(
         &mut self,
         command: &mut Store,

@@ -32,7 +32,8 @@ pub(super) struct Draft<T> {
 
 impl<T: Serialize + DeserializeOwned + Default> Draft<T> {
     /// Fails if writing the value back would drop a nested field. That cannot be put back as an
-    /// outer one can, because the JSON does not show whether its object was edited, moved or replaced.
+    /// outer one can, because the JSON does not show whether its object was edited, moved or
+    /// replaced.
     pub(super) fn open(stored: Option<&[u8]>) -> Result<Self> {
         let (value, mut paths) = match stored {
             Some(json) => parse_noting_ignored(json)?,
@@ -143,8 +144,8 @@ fn with_integer_keys(value: Value) -> Value {
     }
 }
 
-/// Returns the `stored` fields at `paths`, or `None` unless all of them are in the outermost object.
-/// `known` is the JSON of the type's own fields.
+/// Returns the `stored` fields at `paths`, or `None` unless all of them are in the outermost
+/// object. `known` is the JSON of the type's own fields.
 fn outer_fields(paths: Paths, stored: &[u8], known: &[u8]) -> Option<Fields> {
     if paths.is_empty() {
         return Some(Fields::new());

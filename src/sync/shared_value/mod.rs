@@ -51,7 +51,8 @@ use crate::{ClientBuilder, Mutex};
 /// To benefit, give your threads clones of one client, and equal options without a `max_hold`, a
 /// fixed lease or a cooldown. A turn lasts for [10 ms](ClientBuilder::local_handoff) or 32 updates.
 /// It also ends once it has sent 16 KiB. Each write sends the part of the JSON from its first change
-/// to its last, and a value of more than 16 KiB gains nothing.
+/// to its last, or all of it if the value is [about to expire](Self::with_expiry). A value of more
+/// than 16 KiB gains nothing.
 ///
 /// The price is that a closure can be given a value that is never stored. If that write fails, the
 /// later updates of its turn fail too, with [`ErrorKind::Changed`], or with [`ErrorKind::Lost`] if the

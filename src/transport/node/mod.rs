@@ -10,8 +10,9 @@
 //! | As a `blocking` claim | The caller's, except on Redlock | The acquire of the next waiter |
 //!
 //! Whichever way it takes, an `exchange` writes it with its `replica_wait` and matches its replies,
-//! and only `confirmation` can open the result. Its `preparation` may check the server's `settings`.
-//! Pub/sub messages arrive through the `listener`, and `status` tells callers how the node is doing.
+//! and only `confirmation` can open the result. Its `preparation` may check the server's
+//! `settings`. Pub/sub messages arrive through the `listener`, and `status` tells callers how the
+//! node is doing.
 //!
 //! # Connections
 //!

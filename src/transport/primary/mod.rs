@@ -160,8 +160,8 @@ impl Primaries {
         }
     }
 
-    /// Returns the replicas in a cluster's latest slot map: the ID of each, which is empty if a proxy
-    /// omits it, its `host:port` before any mapping, and the node to use if it were promoted.
+    /// Returns the replicas in a cluster's latest slot map: the ID of each, which is empty if a
+    /// proxy omits it, its `host:port` before any mapping, and the node to use if it were promoted.
     pub(crate) fn cluster_replicas(&self, config: &Config) -> Vec<(String, String, Result<Node>)> {
         match self {
             Self::Cluster(cluster) => cluster.replicas(config),

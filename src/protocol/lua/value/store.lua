@@ -23,8 +23,8 @@ local FIRST_OPTION = 11
 
 -- The record's field `receipts` has a *receipt* for each client's latest write, newest first.
 -- Without it, a request that is resent after a stall could not tell its own release from a lost
--- lock. A receipt is a space, the client's ID, the end of the owner ID, the place in two digits, and
--- then '+', or '-' if there was nothing to delete.
+-- lock. A receipt is a space, the client's ID, the end of the owner ID, the place in two digits,
+-- and then '+', or '-' if there was nothing to delete.
 local MAX_RECEIPTS = 128
 local turn = ' ' .. client .. string.sub(owner, -15)
 local receipt_length = #turn + 3

@@ -4,8 +4,8 @@
 //! of a write would lose that write's reply. It also answers the check for eviction, which has to
 //! ask anyway. Later questions go along with a write or a renewal, so they cost no round trip.
 //!
-//! If the answer has no real list, a `WAIT` counts the replicas instead. That blocks its connection,
-//! so the later counts are left to the prober.
+//! If the answer has no real list, a `WAIT` counts the replicas instead. That blocks its
+//! connection, so the later counts are left to the prober.
 
 use std::sync::Arc;
 use std::thread;
@@ -101,7 +101,8 @@ impl Replicas {
         let ask = || self.ask_primary(pool, &mut pooled, budget);
         if let Err(failure) = direct::run_idempotent(endpoint, budget, ask) {
             // A demoted primary rejects `WAIT`, which ends the term. Only the write itself gets the
-            // redirect to its successor. If that write succeeds instead, an inquiry makes the survey.
+            // redirect to its successor. If that write succeeds instead, an inquiry makes the
+            // survey.
             let is_demoted = failure.cause == Cause::Disconnected && endpoint.term() != term;
             if is_demoted && !self.has_one_address() {
                 return Ok(budget);
@@ -175,7 +176,8 @@ impl Replicas {
         let answer = query_if_allowed(pool, pooled, redis::cmd("WAIT").arg(0).arg(1), budget)?;
         let works = matches!(answer, Answer::Reply(Value::Int(_)));
         pooled.managed.connection()?.record(Capability::Wait, works);
-        // Nothing else announces them. A proxy that knows neither command has no permission to grant.
+        // Nothing else announces them. A proxy that knows neither command has no permission to
+        // grant.
         let may_have_replicas =
             is_hidden && self.has_one_address() && matches!(answer, Answer::Forbidden);
         if !works && (self.in_sync(term) > Some(0) || may_have_replicas) {
@@ -201,7 +203,8 @@ impl Replicas {
     /// Makes a survey that [`needs_survey`](Self::needs_survey) has left to the prober.
     ///
     /// An open connection is not checked with a `PING` first. Before Redis 7.2, the replicas would
-    /// have to catch up with that, instead of with the previous count, so a distant one never would.
+    /// have to catch up with that, instead of with the previous count, so a distant one never
+    /// would.
     pub(super) fn make_requested_survey(&self) -> Result<(), Failure> {
         let budget = self.pool.config.timeouts.budget();
         let mut pooled = self.pool.checkout(budget)?;
@@ -242,11 +245,11 @@ impl Replicas {
     }
 
     /// Returns whether the caller should send the [`question`] along with its request, and pass the
-    /// reply to [`record_answer`](Self::record_answer). A survey that cannot go along is left to the
-    /// prober.
+    /// reply to [`record_answer`](Self::record_answer). A survey that cannot go along is left to
+    /// the prober.
     ///
-    /// Only an answer ends that. An attempt on a dead socket would otherwise use the survey up, and a
-    /// commit on the next socket would learn of a new server only after its `EXEC`.
+    /// Only an answer ends that. An attempt on a dead socket would otherwise use the survey up, and
+    /// a commit on the next socket would learn of a new server only after its `EXEC`.
     pub(in crate::transport::node) fn needs_survey(self: &Arc<Self>) -> bool {
         if !self.are_all_awaited() {
             return false;
@@ -271,8 +274,8 @@ impl Replicas {
         false
     }
 
-    /// Like [`needs_survey`](Self::needs_survey), for a script. Thousands of those can be on their way
-    /// at once, so normally only one of them asks, for as long as it keeps the result.
+    /// Like [`needs_survey`](Self::needs_survey), for a script. Thousands of those can be on their
+    /// way at once, so normally only one of them asks, for as long as it keeps the result.
     pub(in crate::transport::node) fn take_survey(self: &Arc<Self>) -> Option<Counted> {
         if !self.needs_survey() {
             return None;

@@ -77,8 +77,8 @@ impl Replicas {
         }
     }
 
-    /// Ends the term if the prober's `connection` could lead to another server than the one that had
-    /// applied a write by `written_at`.
+    /// Ends the term if the prober's `connection` could lead to another server than the one that
+    /// had applied a write by `written_at`.
     ///
     /// Without a history to compare, this could otherwise happen:
     ///
