@@ -188,8 +188,11 @@ impl<T> Reply<T> {
             (None, _) => return None,
         };
         let keys = stakes.written?;
-        (!replicas.suffice(self.term, acks))
-            .then(|| replicas.inquire(self.term, keys, acks.written_at))
+        if replicas.suffice(self.term, acks) {
+            return None;
+        }
+        replicas.check_anchored_by(self.term, acks.sent_at);
+        Some(replicas.inquire(self.term, keys, acks.written_at))
     }
 
     /// Gives `hold` the outlook of the write, unless the replicas are known to have it. If they have,

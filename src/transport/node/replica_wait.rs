@@ -19,16 +19,19 @@ use crate::transport::failure::{Cause, Failure};
 #[derive(Clone, Copy)]
 pub(super) struct Acks {
     pub(super) count: u32,
-    /// When the primary had applied the write.
+    /// When the write was sent, and when the primary had applied it at the latest.
+    pub(super) sent_at: Instant,
     pub(super) written_at: Instant,
 }
 
 impl Acks {
     /// For a write whose reply has just arrived, and that no `WAIT` has followed.
     pub(super) fn none() -> Self {
+        let now = Instant::now();
         Self {
             count: 0,
-            written_at: Instant::now(),
+            sent_at: now,
+            written_at: now,
         }
     }
 }
@@ -44,6 +47,8 @@ pub(super) struct ReplicaWait {
     pub(super) required: u32,
     /// How long the server waits.
     pub(super) duration: Duration,
+    /// When this was created, which is just before it is sent together with its writes.
+    pub(super) sent_at: Instant,
 }
 
 impl ReplicaWait {
@@ -87,7 +92,11 @@ impl ReplicaWait {
                 self.warnings.waited(delay);
             }
             endpoint.health.record_replica_wait(delay);
-            return Ok(Acks { count, written_at });
+            return Ok(Acks {
+                count,
+                sent_at: self.sent_at,
+                written_at,
+            });
         }
         let address = endpoint.address();
         let message = format!(

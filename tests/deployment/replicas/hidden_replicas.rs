@@ -159,9 +159,11 @@ fn attach_replica(primary: &ProxiedServer) -> Server {
 
 /// The client reconnects only when the old primary has become a replica. Its successor then misses
 /// no replica, and seems to confirm a write that it has never seen.
-#[test]
+#[rstest]
+#[case::counted_after_the_reply(false)]
+#[case::counted_before_the_reply(true)]
 #[ignore = "long level"]
-fn new_connection_vouches_for_no_earlier_write() -> TestResult {
+fn new_connection_vouches_for_no_earlier_write(#[case] counts_first: bool) -> TestResult {
     let shard = Shard::hosted(Info::Hidden, 1);
     let client = shard.client();
     let proxy = &shard.primary.proxy;
@@ -181,11 +183,14 @@ fn new_connection_vouches_for_no_earlier_write() -> TestResult {
         thread::sleep(ms(500));
         // A connection that has worked, and then breaks, makes the client replace all of them.
         client.ping().unwrap();
+        shard.fail_over();
+        wait_for_replicas(&shard.successor().server, 1);
         let broken = proxy.once(named("PING"), Action::DisconnectBeforeRequest);
         client.ping().unwrap();
         assert_eq!(broken.hits(), 1);
-        shard.fail_over();
-        wait_for_replicas(&shard.successor().server, 1);
+        if counts_first {
+            client.mutex("other").lock().unwrap().unlock().unwrap();
+        }
         store.remove();
         update.join().unwrap()
     });

@@ -265,6 +265,7 @@ impl Replicas {
             wanted,
             required,
             duration,
+            sent_at: Instant::now(),
         })
     }
 
@@ -326,6 +327,7 @@ impl Replicas {
             wanted: count,
             required: 0,
             duration,
+            sent_at: Instant::now(),
         };
         let read = |connection: &mut Connection, sent_at| match sent_at {
             Some(_) => connection.receive(sent_at, budget),

@@ -91,9 +91,24 @@ impl Replicas {
     /// demotion. A later connection is as good once a count on it has missed no replica, but only
     /// for later writes, because that count may have come after step 4.
     pub(super) fn check_anchor(&self, state: &State, connection: &Connection, written_at: Instant) {
-        let is_too_new = state.complete_at < Some(connection.opened_at())
-            || state.anchored_at > Some(written_at);
-        if self.has_one_address() && state.is_hidden() && is_too_new {
+        if state.complete_at < Some(connection.opened_at()) || state.anchored_at > Some(written_at)
+        {
+            self.end_term_if_hidden(state);
+        }
+    }
+
+    /// Like [`check_anchor`](Self::check_anchor), for a write that was `sent_at` that time, and whose
+    /// reply has just arrived. All four steps and a count can pass while that is on its way.
+    pub(in crate::transport::node) fn check_anchored_by(&self, term: Term, sent_at: Instant) {
+        if let Some(state) = self.state(term)
+            && state.anchored_at > Some(sent_at)
+        {
+            self.end_term_if_hidden(&state);
+        }
+    }
+
+    fn end_term_if_hidden(&self, state: &State) {
+        if self.has_one_address() && state.is_hidden() {
             self.pool.endpoint().begin_term();
         }
     }
