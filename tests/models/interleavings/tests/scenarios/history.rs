@@ -48,11 +48,13 @@ impl History {
                     self.last_owner = owner.into();
                 }
                 ["DEL", key] if key == lock => _ = self.outstanding.remove(&self.last_owner),
-                // A store's own commands are logged first, so they have shown any release.
-                [_, script, "6", _, _, _, _, _, _, owner, ..]
-                    if is(script, &lua::VALUE_STORE) && !self.outstanding.contains(owner) =>
-                {
-                    self.released.insert(owner.into());
+                [_, script, "6", _, _, _, _, _, _, owner, ..] if is(script, &lua::VALUE_STORE) => {
+                    // Its own commands are logged first. A release among them has deleted the lock,
+                    // or has reserved it for a waiter.
+                    if self.last_owner != owner || !self.outstanding.contains(owner) {
+                        self.outstanding.remove(owner);
+                        self.released.insert(owner.into());
+                    }
                 }
                 [_, script, "5", _, _, _, _, _, owner] if is(script, &lua::MUTEX_ROLLBACK) => {
                     self.outstanding.remove(owner);
