@@ -29,17 +29,20 @@ fn release_notifies_a_waiter(env: Env) {
 #[apply(each_type_and_topology)]
 fn waiters_do_not_occupy_pooled_connections(env: Env) -> TestResult {
     let client = client_with_long_timeouts(env.builder().pool_size(1));
+    // As documented on `Client`, waiting for a replica can take three more connections.
+    let has_replica = env.query::<String>("INFO replication").contains("slave0:");
+    let limit = max_connections(1) + if has_replica { 3 } else { 0 };
     let holder = env.rival.lock()?;
     let waiters = [&env.kind.of(&client, "job"); 30].map(Contender::spawn);
     eventually("all threads wait", || entries(&client) >= 30);
     try_contend(&env.kind.of(&client, "free"))?;
     assert!(waiters.iter().all(Contender::is_waiting));
-    assert!(env.proxy().connections() <= max_connections(1));
+    assert!(env.proxy().connections() <= limit);
     holder.unlock()?;
     let token = |waiter: Contender| waiter.join().unwrap().fencing_token();
     let tokens = waiters.map(token);
     assert_eq!(BTreeSet::from(tokens).len(), 30);
-    assert!(env.proxy().connections() <= max_connections(1));
+    assert!(env.proxy().connections() <= limit);
     eventually("no entry remains", || entries(&client) == 0);
     assert!(env.rival.waiters() == 0 && env.is_free("job"));
     Ok(())
