@@ -10,7 +10,7 @@
 //! |---|---|---|---|
 //! | `Open` | The turn has had no store | An ordinary handoff, or a release | Either other |
 //! | `Closed` | The turn has had a store, or the server may be a proxy | A release, unless a store has included that | `HandedOff`, with a value |
-//! | `HandedOff` | A later thread has the lock, and this one waits for a result | Nothing | None |
+//! | `HandedOff` | A later thread holds the lock, and this one waits for a result | Nothing | None |
 //!
 //! A thread that has no value to hand on, as after `set`, a long value or a panic, therefore ends a
 //! turn that has written.

@@ -138,8 +138,8 @@ impl RawGuard {
         lease.delay_error(Err(error.or_about(lease.subject())))
     }
 
-    /// Ends the guard after its store. If the script has kept the lock for nobody, this releases
-    /// it.
+    /// Ends the guard after its store. If the lock has been neither released nor handed off, this
+    /// releases it.
     fn finish_stored(mut self, is_released: bool) {
         // The earlier stores have been applied, whatever their own threads find out.
         self.turn.await_earlier();
@@ -239,7 +239,7 @@ impl RawGuard {
         Ok(reply(budget))
     }
 
-    /// Whether a thread is waiting that could take the lease over with `reading`.
+    /// Whether the next waiting thread can take over the lease together with `reading`.
     fn has_successor(&self, reading: &Reading) -> bool {
         let state = &self.lease.state;
         let offer = Offer {
