@@ -101,7 +101,7 @@ scripts! {
     MUTEX_RENEW = "mutex/renew" uses [common] then "mutex/renew_lost" uses [
         mutex/values, mutex/record, sighting, testimony, mutex/forgotten
     ];
-    MUTEX_SHORTEN = "mutex/shorten" uses [];
+    MUTEX_SHORTEN = "mutex/shorten" uses [common, mutex/values];
     MUTEX_RELEASE = "mutex/release" uses [mutex/uncontended] then "mutex/release_slow" uses [
         common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
     ] then "mutex/release_lost" uses [testimony, mutex/recall];

@@ -85,6 +85,25 @@ impl Contest {
 fn kinds(#[case] kind: LockType) {}
 
 #[apply(kinds)]
+fn exit_shortens_the_cooldown_of_a_forgotten_holder(kind: LockType) -> TestResult {
+    let server = Server::start()?;
+    let client = server.client();
+    let guard = kind
+        .of(&client, "job")
+        .with_options(fixed_lease(HOUR))
+        .lock()?;
+    server.restart()?;
+    eventually("the holder notices", || {
+        guard.extend(HOUR).is_err_and(|error| error.is_lost())
+    });
+    let rival = kind.conflicting().of(&server.client(), "job");
+    assert_err(rival.try_lock(), WouldBlock);
+    leasehold::testing::begin_exit(&client);
+    roughly_within(secs(1), || rival.try_lock_for(TIMEOUT))?.unlock()?;
+    Ok(())
+}
+
+#[apply(kinds)]
 fn restarted_server_is_protected_until_the_holder_releases(kind: LockType) -> TestResult {
     let contest = Contest::start(kind, HOUR);
     let waiter = contest.wait();

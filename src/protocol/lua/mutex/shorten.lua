@@ -6,7 +6,11 @@ local lock, record = KEYS[1], KEYS[2]
 local owner = ARGV[1]
 local ttl_ms = ARGV[2]
 
-if redis.call('GET', lock) ~= owner then
+local value = redis.call('GET', lock)
+-- The cooldown of a forgotten holder stands in for its lease.
+local is_protected = value == PROTECTIVE_COOLDOWN
+  and field(redis.call('HGET', record, 'holder'), 'owner') == owner
+if value ~= owner and not is_protected then
   return 'not_held'
 end
 if redis.call('PTTL', lock) > tonumber(ttl_ms) then
@@ -16,4 +20,4 @@ if redis.call('PTTL', lock) > tonumber(ttl_ms) then
     redis.call('HSET', record, 'holder', (string.gsub(holder, ' term=%d+', '')))
   end
 end
-return 'held'
+return is_protected and 'not_held' or 'held'

@@ -4,16 +4,28 @@ local owner = ARGV[1]
 local ttl_ms = tonumber(ARGV[2])
 
 local state = load_state(keys)
+
+local function shorten(lease, expiry_ms)
+  -- Redis allows this `retain` when out of memory, and then the writes that follow.
+  retain(state)
+  redis.call('ZADD', keys.leases, math.min(state.now_ms + ttl_ms, expiry_ms), lease)
+  retain(state)
+end
+
+-- A cooldown that protects only this forgotten holder stands in for its lease.
+local protection = redis.call('HGET', keys.record, 'blocked')
+if field(protection, 'owner') == owner and is_protected(state, protection) then
+  local lease = field(protection, 'lease')
+  shorten(lease, live_expiry_ms(state, lease))
+end
+
 local expiry_ms = live_expiry_ms(state, owner)
 local holder = redis.call('HGET', keys.record, 'holder:' .. owner)
 -- A lease without a holder has been released and is in cooldown, which must not end early.
 if not expiry_ms or not holder then
   return 'not_held'
 end
--- Redis allows the first `retain` when out of memory, and then the writes that follow.
-retain(state)
-redis.call('ZADD', keys.leases, math.min(state.now_ms + ttl_ms, expiry_ms), owner)
+shorten(owner, expiry_ms)
 -- Without its `term`, a waiter does not conclude that the server has forgotten the lease.
 redis.call('HSET', keys.record, 'holder:' .. owner, (string.gsub(holder, ' term=%d+', '')))
-retain(state)
 return 'held'
