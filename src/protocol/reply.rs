@@ -120,6 +120,13 @@ impl Sighting {
         let _ = self.0.replaced_at.set(replaced_at);
     }
 
+    /// Returns the server's Unix time at the refusal, which is the second field.
+    fn server_time(&self) -> Option<Duration> {
+        let field = self.0.encoded.split(|&byte| byte == b' ').nth(1)?;
+        let millis = str::from_utf8(field).ok()?.parse().ok()?;
+        Some(Duration::from_millis(millis))
+    }
+
     /// Whether the primary answered so shortly before its replacement that this was planned. Its
     /// successor then has every grant that was confirmed, so a holder that it lacks never was one.
     pub(super) fn is_void(&self) -> bool {
@@ -145,6 +152,15 @@ impl ToRedisArgs for Sighting {
 }
 
 impl Busy {
+    /// Returns how long the holder has had the lock, by the server's clock. Redlock does not say.
+    pub(crate) fn held_for(&self) -> Option<Duration> {
+        let Some(Occupant::Holder(holder)) = &self.occupant else {
+            return None;
+        };
+        let now = self.sighting.as_ref()?.server_time()?;
+        Some(now.saturating_sub(holder.acquired_at()))
+    }
+
     /// Whether the lock will never expire. That is unknown if Redlock's nodes disagree.
     pub(crate) fn lacks_ttl(&self) -> bool {
         self.occupant.is_some() && self.expires_in == Duration::MAX

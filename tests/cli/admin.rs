@@ -217,6 +217,14 @@ fn list_prints_an_escaped_table_or_json(cli: Cli) -> TestResult {
 }
 
 #[rstest]
+fn list_shows_the_longest_hold_first(cli: Cli) {
+    let _guards = ["b", "c", "a"].map(|name| cli.client.mutex(name).lock().unwrap());
+    let table = cli.ok("list");
+    let names: Vec<_> = table.lines().skip(1).map(|row| &row[..1]).collect();
+    assert_eq!(names, ["b", "c", "a"], "{table}");
+}
+
+#[rstest]
 fn list_names_the_first_waiter(cli: Cli) {
     let _holder = cli.hold("run --label holder");
     let _waiters = [("early", 1), ("late", 2)].map(|(label, position)| {

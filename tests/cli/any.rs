@@ -118,7 +118,7 @@ fn list_and_show_name_the_runs_that_wait_for_a_set(cli: Cli) -> TestResult {
     // A stalled run disappears until its next poll.
     eventually("the table names a run", || {
         let table = cli.ok("list");
-        let set = table.lines().nth(2).unwrap_or_default();
+        let set = table.lines().last().unwrap();
         set.starts_with("a ") && set.contains(" mutex-set ") && set.contains("(first: ")
     });
     eventually("show names both runs", || {

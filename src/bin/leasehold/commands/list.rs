@@ -25,10 +25,21 @@ pub(super) fn list(connection: &ConnectionArgs, options: &List) -> Result<u8> {
     if options.json {
         term::print(&to_json(&locks))?;
     } else {
-        term::print(&table(HEADERS, locks.iter().map(row)))?;
+        term::print(&table_by_age(&locks))?;
     }
     report_deadlock(&locks, listed_at);
     Ok(0)
+}
+
+/// Puts the longest hold first, because that is the likeliest to be stuck. Locks without a holder
+/// come last.
+fn table_by_age(locks: &[LockInfo]) -> String {
+    let mut locks: Vec<_> = locks.iter().collect();
+    locks.sort_by_key(|lock| {
+        let since = lock.holders.first().map(|holder| holder.since);
+        (since.is_none(), since)
+    });
+    table(HEADERS, locks.into_iter().map(row))
 }
 
 fn report_deadlock(locks: &[LockInfo], listed_at: SystemTime) {
@@ -50,7 +61,7 @@ pub(super) fn watch(connection: &ConnectionArgs, options: &List) -> Result<u8> {
         // Unlike colors, this does not depend on `NO_COLOR`.
         let _ = stdout().write_all(CLEAR.as_bytes());
         term::print(&match &locks {
-            Ok(locks) => table(HEADERS, locks.iter().map(row)),
+            Ok(locks) => table_by_age(locks),
             Err(error) => format!("{}; retrying\n", escape(problem_and_advice(error))),
         })?;
         if let Ok(locks) = &locks {
