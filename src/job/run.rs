@@ -10,10 +10,10 @@ use redis::{FromRedisValue, Pipeline};
 use super::schedule::from_unix_millis;
 use crate::error::{Error, Result};
 use crate::fencing::FencingToken;
-use crate::protocol::{MAX_REASON_LEN, NewCompletion, Outcome, printable};
+use crate::protocol::{MAX_REASON_LEN, NewCompletion, Outcome, Reason, printable};
 use crate::raw::{Lease, Predecessor, RawGuard, transaction};
 use crate::sync::{FencedGuard, Guard, Sealed, Sendable, ThreadBound_use_into_sendable};
-use crate::util::redact::redact_urls;
+use crate::util::redact::redact;
 #[cfg(doc)]
 use crate::{ErrorKind, Job, MutexGuard};
 
@@ -123,7 +123,8 @@ impl JobRun {
     /// characters become spaces.
     ///
     /// An HTTP URL in it keeps only its scheme and host. Any other URL loses its credentials, and
-    /// whatever follows `?`, `#` or `;`. Keep other secrets out of the reason.
+    /// whatever follows `?`, `#` or `;`. A setting such as `password=…` or `token=…` loses its
+    /// value, and what follows if that could be part of it. Keep other secrets out of the reason.
     ///
     /// The next run's [`predecessor`](Self::predecessor) is [`Abandoned`](Predecessor::Abandoned),
     /// so that it can repair the work. If this run's own predecessor was not clean, the next run
@@ -133,8 +134,14 @@ impl JobRun {
     ///
     /// Same as [`MutexGuard::unlock`].
     pub fn fail(self, reason: impl fmt::Display) -> Result<()> {
-        let reason = printable(&redact_urls(&format!("{reason:#}")), MAX_REASON_LEN);
-        self.raw.unlock_with(Some(reason))
+        self.fail_with(&format!("{reason:#}"), false)
+    }
+
+    pub(crate) fn fail_with(self, reason: &str, has_done_work: bool) -> Result<()> {
+        self.raw.unlock_with(Some(Reason {
+            text: printable(&redact(reason), MAX_REASON_LEN).into(),
+            has_done_work,
+        }))
     }
 
     /// Leaves the job to the next caller and removes this attempt from the history.

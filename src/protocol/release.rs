@@ -66,13 +66,20 @@ pub(super) enum Part {
 pub(crate) enum Outcome {
     /// The holder released the lock without completing a job.
     Released {
-        /// Why the run of a job failed.
-        reason: Option<String>,
+        reason: Option<Reason>,
         /// A crash that remains unrepaired, and that the next holder must learn of.
         crash: Option<Crash>,
     },
     Crashed(Crash),
     Completed(Arc<NewCompletion>),
+}
+
+/// Why the run of a job failed.
+#[derive(Clone, Debug)]
+pub(crate) struct Reason {
+    pub(crate) text: Box<str>,
+    /// Whether the run has done its work all the same, so that it must not be retried.
+    pub(crate) has_done_work: bool,
 }
 
 /// A completion on its way to the server.
@@ -118,7 +125,11 @@ impl Outcome {
             Self::Released {
                 reason: Some(reason),
                 ..
-            } => format!("outcome=failed reason={}", escape(reason)),
+            } => {
+                let text = escape(&reason.text);
+                let work_done = u8::from(reason.has_done_work);
+                format!("outcome=failed reason={text} work_done={work_done}")
+            }
             Self::Released { .. } => "outcome=failed".into(),
             Self::Crashed(Crash::Panicked(_)) => "outcome=failed panicked=1".into(),
             Self::Crashed(Crash::Expired(_)) => "outcome=abandoned".into(),

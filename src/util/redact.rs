@@ -1,4 +1,4 @@
-//! Removes the secrets that URLs carry from the text of an error.
+//! Removes the secrets that URLs and connection strings carry from the text of an error.
 
 /// What follows a scheme: as it is, in JSON, and in JSON that has been quoted again.
 const SEPARATORS: [&str; 3] = ["://", r":\/\/", r":\\/\\/"];
@@ -14,12 +14,70 @@ const CLOSING_PUNCTUATION: [char; 12] =
 /// Marks each place where something was removed.
 const CUT: char = '…';
 
+/// How the name of a secret setting ends, as in `PGPASSWORD`, `Pwd` or `AccountKey`.
+const SECRET_NAMES: [&str; 11] = [
+    "password",
+    "passwd",
+    "passphrase",
+    "_pass",
+    "pwd",
+    "secret",
+    "token",
+    "secretkey",
+    "apikey",
+    "accesskey",
+    "accountkey",
+];
+/// What begins a value that can contain whitespace.
+const QUOTES: [char; 4] = ['\'', '"', '{', '\\'];
+
+/// Removes the secrets from the settings and the URLs in `text`.
+pub(crate) fn redact(text: &str) -> String {
+    redact_urls(&redact_settings(text))
+}
+
+/// Removes the value of each secret setting, as in `host=db password=SECRET`.
+///
+/// Each driver has its own rules for quoting, and one that separates settings with `;` needs no
+/// quotes for a space. Unless a value clearly ends at whitespace, the rest of the text is removed.
+fn redact_settings(text: &str) -> String {
+    let mut redacted = String::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once('=') {
+        redacted += before;
+        redacted.push('=');
+        rest = after;
+        if !names_a_secret(before) {
+            continue;
+        }
+        let word = redacted.rsplit(char::is_whitespace).next().unwrap_or("");
+        if word.contains("://") && !after.starts_with(QUOTES) {
+            // This is left to `redact_urls`, which needs the whole URL.
+            continue;
+        }
+        let after = after.trim_start();
+        let (value, tail) = after.split_at(after.find(char::is_whitespace).unwrap_or(after.len()));
+        let may_continue = value.contains(QUOTES) || text.contains(';');
+        rest = if may_continue { "" } else { tail };
+        redacted.push(CUT);
+    }
+    redacted + rest
+}
+
+/// Whether `text` ends with the name of a secret, in any case and with or without underscores.
+fn names_a_secret(text: &str) -> bool {
+    let text = text.trim_end().to_ascii_lowercase();
+    let joined = text.replace(['_', '-'], "");
+    let is_named = |name: &&str| text.ends_with(name) || joined.ends_with(name);
+    SECRET_NAMES.iter().any(is_named)
+}
+
 /// Removes the credentials and the parameters of every URL in `text`. An HTTP URL also loses its
 /// path, which is where a webhook has its secret.
 ///
 /// A URL in a message has no clear end and may be malformed, which is often why it failed. If in
 /// doubt, this removes too much, though never anything beyond the next whitespace.
-pub(crate) fn redact_urls(text: &str) -> String {
+fn redact_urls(text: &str) -> String {
     let mut redacted = String::new();
     for piece in text.split_inclusive(char::is_whitespace) {
         let word = piece.trim_end().trim_end_matches(CLOSING_PUNCTUATION);
@@ -119,8 +177,8 @@ mod tests {
     #[track_caller]
     fn assert_redacts(table: &[(&str, &str)]) {
         for (text, expected) in table {
-            assert_eq!(redact_urls(text), *expected);
-            assert_eq!(redact_urls(expected), *expected);
+            assert_eq!(redact(text), *expected);
+            assert_eq!(redact(expected), *expected);
         }
     }
 
@@ -167,6 +225,27 @@ mod tests {
                 "WebSocket connection to 'wss://node.example.com/v3/SECRET' failed",
                 "WebSocket connection to 'wss://node.example.com/…' failed",
             ),
+        ]);
+    }
+
+    #[test]
+    fn connection_strings_lose_their_secrets() {
+        assert_redacts(&[
+            (
+                "host=db user=app password=SECRET dbname=shop: refused",
+                "host=db user=app password=… dbname=shop: refused",
+            ),
+            ("password = SE=CRET port=1", "password =… port=1"),
+            (r"password='it\'s SECRET' port=1", "password=…"),
+            (r"password=two\ SECRET port=1", "password=…"),
+            (r#"dsn password=\"a SECRET\" failed"#, "dsn password=…"),
+            ("Server=db;Pwd={a; SECRET} failed", "Server=db;Pwd=…"),
+            ("Uid=sa;Password=a SECRET", "Uid=sa;Password=…"),
+            ("Pwd=x;Passphrase='a SECRET'", "Pwd=…"),
+            ("mssql://db;password={a SECRET}", "mssql://db;…"),
+            ("PGPASSWORD=SECRET psql failed", "PGPASSWORD=… psql failed"),
+            ("SECRET_KEY=a DB_PASS=b", "SECRET_KEY=… DB_PASS=…"),
+            ("key=orders/7 retries=3", "key=orders/7 retries=3"),
         ]);
     }
 
@@ -221,7 +300,7 @@ mod tests {
             "s3://bucket/date=2026-03-01/a.csv",
             "file:///srv/a@b ://",
         ] {
-            assert_eq!(redact_urls(text), text);
+            assert_eq!(redact(text), text);
         }
     }
 }

@@ -30,7 +30,7 @@ pub(crate) fn trim_variable(mut value: OsString) -> Option<OsString> {
 }
 
 /// Names `c` for an error message, if it is a character that a reader would not see.
-pub(crate) fn describe_invisible(c: char) -> Option<String> {
+pub fn describe_invisible(c: char) -> Option<String> {
     let name = match c {
         '\u{feff}' => "a byte order mark",
         '\r' => "a carriage return",

@@ -216,7 +216,7 @@ fn job_format_is_stable() -> TestResult {
             "hash {a}:lh:job:completion[next] MILLIS",
             "hash {a}:lh:job:completion[completed] MICROS",
             "hash {a}:lh:job:completion[expires] MILLIS",
-            &format!("{attempt} outcome=failed reason=disk%20full ended=MICROS"),
+            &format!("{attempt} outcome=failed reason=disk%20full work_done=0 ended=MICROS"),
             &format!("{attempt} outcome=failed panicked=1 ended=MICROS forgotten=1"),
             &format!("{attempt} outcome=succeeded ended=MICROS"),
         ],

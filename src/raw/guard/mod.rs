@@ -26,7 +26,7 @@ use super::request::{AcquireRequest, Acquisition};
 use super::value_turn::{Fate, ValueTurn};
 use crate::backend::{FollowUp, Hazard};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
-use crate::protocol::{Cleanup, Crash, Downgrade, Holder, Mode, Outcome, Owner, Rollback};
+use crate::protocol::{Cleanup, Crash, Downgrade, Holder, Mode, Outcome, Owner, Reason, Rollback};
 use crate::telemetry::EventKind;
 use crate::transport::Hold;
 use crate::util::counter::Counted;
@@ -108,7 +108,7 @@ impl RawGuard {
     }
 
     /// Releases the lock, and records the `reason` why the run of a job has failed.
-    pub(crate) fn unlock_with(mut self, reason: Option<String>) -> Result<()> {
+    pub(crate) fn unlock_with(mut self, reason: Option<Reason>) -> Result<()> {
         let result = self.end_used(reason).send(None);
         self.lease.delay_error(result)
     }
@@ -124,7 +124,7 @@ impl RawGuard {
         self.end_unused().send(None)
     }
 
-    pub(super) fn end_used(&mut self, reason: Option<String>) -> PendingRelease<'_> {
+    pub(super) fn end_used(&mut self, reason: Option<Reason>) -> PendingRelease<'_> {
         self.end(LossReason::Released, self.unlock_command(reason))
     }
 
@@ -198,7 +198,7 @@ impl RawGuard {
         self.held.as_ref().and_then(|(slot, _)| slot.stop())
     }
 
-    fn unlock_command(&self, reason: Option<String>) -> Cleanup {
+    fn unlock_command(&self, reason: Option<Reason>) -> Cleanup {
         let state = &self.lease.state;
         let outcome = if thread::panicking() && !self.was_panicking {
             Outcome::Crashed(Crash::Panicked(state.acquisition.holder.clone()))

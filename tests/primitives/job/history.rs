@@ -146,3 +146,12 @@ fn keeps_twenty_attempts_despite_retries_and_rollbacks() -> TestResult {
     assert_eq!(server.query::<u32>(&format!("HLEN {KEY}")), 20);
     Ok(())
 }
+
+#[test]
+fn password_of_a_connection_string_is_not_stored() -> TestResult {
+    let (_server, job) = setup_job();
+    begin(&job).fail("host=db user=app password=SECRET")?;
+    let reason = job.history()?.remove(0).reason;
+    assert_eq!(reason.as_deref(), Some("host=db user=app password=…"));
+    Ok(())
+}

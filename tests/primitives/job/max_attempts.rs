@@ -128,3 +128,20 @@ fn grant_whose_reply_was_lost_is_not_an_attempt() -> TestResult {
     assert_eq!(outcomes(&job), [Succeeded]);
     Ok(())
 }
+
+#[test]
+fn only_an_attempt_that_was_stored_without_the_field_is_judged_by_its_reason() -> TestResult {
+    let (server, job) = setup_job();
+    let reason = "the command succeeded, but leasehold stopped its background work";
+    begin(&job).fail(reason)?;
+    begin(&job).fail(reason)?;
+
+    let mut redis = server.connection();
+    let (history,): (String,) = server.query("KEYS *:history");
+    let attempts: Vec<(String, String)> = server.query(&format!("HGETALL {history}"));
+    for (owner, attempt) in attempts {
+        redis::Cmd::hset(&history, owner, attempt.replace(" work_done=0", "")).exec(&mut redis)?;
+    }
+    assert_err(call(&job), Exhausted);
+    Ok(())
+}

@@ -97,11 +97,14 @@ end
 -- Such an attempt counts for as long as a success would, which includes every caller that has
 -- waited for it. Otherwise, one signal would suspend a job that recurs by its retention.
 local function has_done_its_work(attempt, arrived_ms)
-  local reason = string.gsub(field(attempt, 'reason') or '', '%%20', ' ')
-  if not string.find(reason, '^the command succeeded, but leasehold stopped') then
-    return false
+  local work_done = field(attempt, 'work_done')
+  local is_done = work_done == '1'
+  if not work_done then
+    -- An attempt that was stored without that field says so only in its reason.
+    local reason = string.gsub(field(attempt, 'reason') or '', '%%20', ' ')
+    is_done = string.find(reason, '^the command succeeded, but leasehold stopped')
   end
-  return arrived_ms < tonumber(field(attempt, 'ended')) / 1000 + retention_ms
+  return is_done and arrived_ms < tonumber(field(attempt, 'ended')) / 1000 + retention_ms
 end
 
 -- If the reply to a grant is lost, the caller sends a rollback and retries under a new owner ID.

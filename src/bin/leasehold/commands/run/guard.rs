@@ -5,6 +5,7 @@ use leasehold::{
     Client, FencingToken, JobRun, Lease, Predecessor, Result, RwLockReadGuard, SemaphorePermit,
 };
 
+use super::release::Exit;
 use crate::args::plan::{Mode, Plan};
 use crate::locks::exclusive::{self, ExclusiveGuard};
 use crate::locks::policy::WaitPolicy;
@@ -81,14 +82,14 @@ impl Guard {
 
     /// Releases the lock after the command has exited. A `once` job is completed, unless there is a
     /// `failure` to record.
-    pub(super) fn finish(self, failure: Option<&str>) -> Result<()> {
+    pub(super) fn finish(self, failure: Option<&Exit>) -> Result<()> {
         match self {
             Self::Exclusive(guard) => guard.unlock(),
             Self::Shared(guard) => guard.unlock(),
             Self::Permit(permit) => permit.release(),
             Self::Job(run) => match failure {
                 None => run.complete(),
-                Some(reason) => run.fail(reason),
+                Some(exit) => leasehold::__private::fail(run, &exit.reason, exit.has_done_work),
             },
         }
     }

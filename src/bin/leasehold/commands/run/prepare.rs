@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use leasehold::__private::describe_invisible;
 use leasehold::Client;
 
 use super::progress::Progress;
@@ -76,17 +77,29 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// Rejects what a name picks up from a list that was saved on Windows. It would look like the
-/// intended name, but be another lock. The other subcommands accept it, to inspect or remove that.
+/// Rejects what a name picks up from a saved list. It would look like the intended name, but be
+/// another lock. The other subcommands accept it, to inspect or remove that.
 fn check_name(name: &str) -> Result<()> {
-    let character = if name.contains('\r') {
-        "a carriage return (U+000D)"
-    } else if name.contains('\u{feff}') {
-        "a byte order mark (U+FEFF)"
+    let problem = if let Some(c) = name.chars().find(|c| matches!(c, '\r' | '\u{feff}')) {
+        format!("contains {}", describe_character(c))
+    } else if let Some(c) = name.chars().next().filter(|c| c.is_whitespace()) {
+        format!("begins with {}", describe_character(c))
+    } else if let Some(c) = name.chars().next_back().filter(|c| c.is_whitespace()) {
+        format!("ends with {}", describe_character(c))
     } else {
         return Ok(());
     };
     let hint = "remove it; if the name comes from a file, check how that was saved";
-    let message = format!("the name {name:?} contains {character}; {hint}");
+    let message = format!("the name {name:?} {problem}; {hint}");
     Err(Failure::new(USAGE, message))
+}
+
+fn describe_character(c: char) -> String {
+    describe_invisible(c).unwrap_or_else(|| {
+        let name = match c {
+            '\u{a0}' | '\u{202f}' => "a no-break space",
+            _ => "a space",
+        };
+        format!("{name} (U+{:04X})", u32::from(c))
+    })
 }

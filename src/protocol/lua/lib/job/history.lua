@@ -1,7 +1,8 @@
 -- The recent attempts of a job: a hash from owner ID to an entry. An entry starts with the fields
 -- of a holder and, with a schedule, its `occurrence`, the `next` one (Unix ms), and `any_time` if
 -- calls may start anywhere in between. The end of the attempt appends `outcome`, the optional
--- `reason` or `panicked`, and `ended` (Unix microseconds). Forgetting the job appends `forgotten`.
+-- `reason` and `work_done` or `panicked`, and `ended` (Unix microseconds). Forgetting the job
+-- appends `forgotten`.
 --
 -- With a cron schedule, an entry also has that schedule as `cron`, the time `zone` of its period,
 -- and the job's `home` zone, if those are known. job/acquire.lua explains them.
