@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::record::Owner;
 use crate::error::{Error, ErrorKind, Result, Subject};
 use crate::transport::KeyGroup;
-use crate::util::slot::hash_tag;
+use crate::util::slot::{hash_tag, tag_for};
 
 /// Maximum length of a lock name, in bytes.
 const MAX_NAME_LEN: usize = 1024;
@@ -233,8 +233,8 @@ impl Keys {
 }
 
 impl KeyGroup for Keys {
-    fn routing_key(&self) -> &str {
-        &self.lock
+    fn routing_key(&self) -> &[u8] {
+        self.lock.as_bytes()
     }
 
     fn probe(&self) -> String {
@@ -248,6 +248,41 @@ impl KeyGroup for Keys {
 
     fn describe(&self) -> String {
         format!("key {:?} or {:?}", self.lock, self.record)
+    }
+}
+
+/// The keys of a transaction that has no lock.
+pub(super) struct DataKeys {
+    first: Vec<u8>,
+    prefix: String,
+}
+
+impl DataKeys {
+    pub(super) fn new(namespace: &str, first: &[u8]) -> Self {
+        Self {
+            first: first.to_vec(),
+            prefix: prefix(namespace),
+        }
+    }
+}
+
+impl KeyGroup for DataKeys {
+    fn routing_key(&self) -> &[u8] {
+        &self.first
+    }
+
+    /// The user may have no access to keys beside the data, so this is one of the namespace.
+    fn probe(&self) -> String {
+        let tag = tag_for(&self.first);
+        format!("{}{{{tag}}}:lh:t:probe", self.prefix)
+    }
+
+    fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    fn describe(&self) -> String {
+        format!("key {:?}", String::from_utf8_lossy(&self.first))
     }
 }
 

@@ -73,7 +73,8 @@ impl Command for Renew {
             .optional_arg(testimony)
     }
 
-    /// If a failover undoes a watchdog's renewal, the lease still lasts until the next one.
+    /// A watchdog's renewal waits only for the required replicas, so a failover can undo it. The
+    /// new primary then has an earlier expiry, and the lock is lost unless a renewal precedes that.
     fn policy(&self) -> Policy {
         let replicas = match self.withdrawn {
             Some(_) => Scope::Minimum,

@@ -11,6 +11,8 @@
 //! Commands that only read do no harm if they run without the lock, so they can be sent ahead of
 //! the first half, in the same round trip. The client discards their results unless the fences
 //! hold.
+//!
+//! The transaction of `Client::query` has no fences, so its first half is only the `MULTI`.
 
 use std::any::type_name;
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use redis::{
 };
 
 use super::command_keys::keys_of;
-use super::keys::Keys;
+use super::keys::{DataKeys, Keys};
 use super::record::Owner;
 use crate::error::{Delivery, Error, ErrorKind, KeyProblem, Result};
 use crate::transport::{KeyGroup, Watched};
@@ -74,6 +76,8 @@ impl Expected {
 }
 
 pub(crate) struct Transaction<'a> {
+    /// Selects the node.
+    keys: Arc<dyn KeyGroup>,
     fences: Vec<Fence>,
     /// Makes the commit depend on a shared value too.
     pub(crate) expected: Option<&'a Expected>,
@@ -81,20 +85,36 @@ pub(crate) struct Transaction<'a> {
 }
 
 impl<'a> Transaction<'a> {
-    pub(crate) fn new(fences: Vec<Fence>, pipeline: &'a Pipeline) -> Result<Self> {
+    /// There must be at least one fence. Its lock selects the node.
+    pub(crate) fn fenced(fences: Vec<Fence>, pipeline: &'a Pipeline) -> Result<Self> {
+        Self::new(fences[0].keys.clone(), fences, pipeline)
+    }
+
+    /// The first key in `pipeline` selects the node. If it has none, any node does.
+    pub(crate) fn unfenced(namespace: &str, pipeline: &'a Pipeline) -> Result<Self> {
+        let keys = DataKeys::new(namespace, first_key(pipeline).unwrap_or_default());
+        Self::new(Arc::new(keys), Vec::new(), pipeline)
+    }
+
+    fn new(keys: Arc<dyn KeyGroup>, fences: Vec<Fence>, pipeline: &'a Pipeline) -> Result<Self> {
         for command in pipeline.cmd_iter() {
             check_command(command, &fences)?;
         }
         Ok(Self {
+            keys,
             fences,
             expected: None,
             pipeline,
         })
     }
 
+    pub(crate) fn has_key(&self) -> bool {
+        first_key(self.pipeline).is_some()
+    }
+
     /// Converts the results of a successful `EXEC` as `Pipeline::query` would.
     pub(crate) fn decode<T: FromRedisValue>(&self, mut results: Vec<Value>) -> Result<T> {
-        // Drop the result of the `EXISTS` that `commit` has appended.
+        // Drop the result of any `EXISTS` that `commit` has appended.
         results.truncate(self.pipeline.len());
         let failed = describe_first_error(&results);
         let key_problem = results.iter().find_map(key_problem);
@@ -140,9 +160,17 @@ impl<'a> Transaction<'a> {
 }
 
 impl Watched for Transaction<'_> {
-    /// Returns the keys of the first lock, which select the node.
     fn keys(&self) -> &dyn KeyGroup {
-        &*self.fences[0].keys
+        &*self.keys
+    }
+
+    fn is_conditional(&self) -> bool {
+        !self.fences.is_empty()
+    }
+
+    fn is_single(&self) -> bool {
+        let commands = self.pipeline.cmd_iter().map(words_of);
+        commands.filter(|words| !loads_script(words)).count() == 1
     }
 
     fn is_read(&self) -> bool {
@@ -157,7 +185,9 @@ impl Watched for Transaction<'_> {
     }
 
     fn prepare(&self, requests: &mut Pipeline) {
-        requests.cmd("WATCH").arg(self.lock_keys()).cmd("TIME");
+        if self.is_conditional() {
+            requests.cmd("WATCH").arg(self.lock_keys()).cmd("TIME");
+        }
         for Fence { keys, owner } in &self.fences {
             if keys.kind.is_exclusive() {
                 requests.cmd("GET").arg(&*keys.lock);
@@ -175,6 +205,9 @@ impl Watched for Transaction<'_> {
 
     /// The conditions are the fences, and then the shared value.
     fn unmet_condition(&self, replies: &[Value]) -> Option<usize> {
+        if !self.is_conditional() {
+            return None;
+        }
         // The replies are those to `WATCH`, to `TIME`, and then one for each fence.
         let now_ms = match from_redis_value_ref::<(f64, f64)>(&replies[1]) {
             Ok((seconds, micros)) => seconds * 1e3 + micros / 1e3,
@@ -202,8 +235,11 @@ impl Watched for Transaction<'_> {
         for command in self.pipeline.cmd_iter() {
             requests.add_command(Cmd::clone(command));
         }
-        // Makes a cluster verify that the data and the locks are in one slot and on one node.
-        requests.cmd("EXISTS").arg(self.lock_keys()).cmd("EXEC");
+        if self.is_conditional() {
+            // Makes a cluster verify that the data and the locks are in one slot and on one node.
+            requests.cmd("EXISTS").arg(self.lock_keys());
+        }
+        requests.cmd("EXEC");
     }
 }
 
@@ -233,30 +269,45 @@ fn describe_first_error(results: &[Value]) -> Option<String> {
     None
 }
 
+fn words_of(command: &Cmd) -> Vec<&[u8]> {
+    let words = command.args_iter().map(|arg| match arg {
+        Arg::Simple(bytes) => bytes,
+        // The cursor of a scan.
+        _ => b"0",
+    });
+    words.collect()
+}
+
+/// `Pipeline::load_script` adds such a command, which has no key and changes no data.
+fn loads_script(words: &[&[u8]]) -> bool {
+    let [name, subcommand, ..] = words else {
+        return false;
+    };
+    name.eq_ignore_ascii_case(b"SCRIPT") && subcommand.eq_ignore_ascii_case(b"LOAD")
+}
+
+fn first_key(pipeline: &Pipeline) -> Option<&[u8]> {
+    let commands = pipeline.cmd_iter().map(words_of);
+    let mut commands = commands.filter(|words| !loads_script(words));
+    commands.find_map(|words| {
+        let (name, args) = words.split_first()?;
+        keys_of(name, args).first().copied()
+    })
+}
+
 /// Rejects a command that is forbidden, or that uses a key of one of the locks.
 fn check_command(command: &Cmd, fences: &[Fence]) -> Result<()> {
-    let words: Vec<&[u8]> = command
-        .args_iter()
-        .map(|arg| match arg {
-            Arg::Simple(bytes) => bytes,
-            // The cursor of a scan.
-            _ => b"0",
-        })
-        .collect();
+    let words = words_of(command);
+    if loads_script(&words) {
+        return Ok(());
+    }
     let Some((name, args)) = words.split_first() else {
         return Err(Error::invalid("a command in the transaction is empty"));
     };
     // Redis compares some command names only up to the first NUL.
     let name = name.split(|byte| *byte == 0).next().unwrap_or(name);
-    let is = |command: &[u8], subcommand: &[u8]| {
-        let first = args.first().copied().unwrap_or_default();
-        name.eq_ignore_ascii_case(command) && first.eq_ignore_ascii_case(subcommand)
-    };
-    // `Pipeline::load_script` adds this command, which is harmless.
-    if is(b"SCRIPT", b"LOAD") {
-        return Ok(());
-    }
-    if is(b"CLUSTER", b"FLUSHSLOT") {
+    let subcommand = args.first().copied().unwrap_or_default();
+    if name.eq_ignore_ascii_case(b"CLUSTER") && subcommand.eq_ignore_ascii_case(b"FLUSHSLOT") {
         let message = "CLUSTER FLUSHSLOT is not allowed in a transaction";
         return Err(Error::invalid(message));
     }
@@ -339,7 +390,7 @@ mod tests {
             owner: Owner::generate(Mode::Write),
         };
         let pipeline = redis::pipe();
-        let transaction = Transaction::new(vec![fence], &pipeline).unwrap();
+        let transaction = Transaction::fenced(vec![fence], &pipeline).unwrap();
         for (expiry, expected) in [(7250, Some(0)), (7251, None)] {
             let time = Value::Array(vec![Value::Int(7), Value::Int(250_000)]);
             let replies = [Value::Okay, time, Value::Int(expiry)];
@@ -352,7 +403,7 @@ mod tests {
         let mut pipeline = redis::pipe();
         pipeline.set("a", "text").incr("a", 1);
         let failure = redis::parse_redis_value(b"-ERR not an integer\r\n").unwrap();
-        let transaction = Transaction::new(Vec::new(), &pipeline).unwrap();
+        let transaction = Transaction::unfenced("", &pipeline).unwrap();
         let result = transaction.decode::<()>(vec![Value::Okay, failure]);
         let message = result.unwrap_err().to_string();
         assert!(message.contains("command 2 failed: ERR not"), "{message}");

@@ -46,12 +46,18 @@ pub(crate) trait Command: Clone + Send + 'static {
     }
 }
 
-/// Commands that commit together, and only while some conditions hold.
+/// Commands that commit together, and only while their conditions hold, if they have any.
 pub(crate) trait Watched {
     fn keys(&self) -> &dyn KeyGroup;
 
     /// Whether the commands are known to change nothing.
     fn is_read(&self) -> bool;
+
+    /// Whether there is any condition, so that the commit depends on `WATCH`.
+    fn is_conditional(&self) -> bool;
+
+    /// Whether the commands would be just as atomic if the server rejected the `MULTI`.
+    fn is_single(&self) -> bool;
 
     /// Appends the first round trip, which watches and reads the conditions, and ends with `MULTI`.
     fn prepare(&self, requests: &mut redis::Pipeline);
@@ -66,7 +72,7 @@ pub(crate) trait Watched {
 /// Keys that are stored on the same node.
 pub(crate) trait KeyGroup {
     /// Returns the key that selects the node.
-    fn routing_key(&self) -> &str;
+    fn routing_key(&self) -> &[u8];
 
     /// Returns a key for writes that only test the server. It is on the same node, and an ACL that
     /// covers the group covers it too.

@@ -334,6 +334,25 @@ fn missing_ca_bundle_is_not_blamed_on_the_server(mut cli: Cli) {
 }
 
 #[rstest]
+fn password_of_the_sentinels_belongs_in_their_urls(mut cli: Cli) {
+    if skip_before((6, 2), "ACL commands on a sentinel") {
+        return;
+    }
+    let config = format!("sentinel monitor main 127.0.0.1 {} 1\n", cli.server.port());
+    let sentinel = Server::start_sentinel(&config).unwrap();
+    sentinel.query::<()>("ACL SETUSER default resetpass >secret");
+    cli.write("password", "secret");
+    cli.set("LEASEHOLD_URL", "");
+    cli.set("LEASEHOLD_SENTINEL", format!("main,{}", sentinel.url()));
+    let output = stderr(cli.run("list --password-file password").failure());
+    assert_contains_all(&output, &["each of their URLs", "redis://:PASSWORD@"]);
+
+    let url = sentinel.url().replace("//", "//:secret@");
+    cli.set("LEASEHOLD_SENTINEL", format!("main,{url}"));
+    cli.ok("list");
+}
+
+#[rstest]
 fn renamed_command_is_named_as_a_cause(cli: Cli) {
     let server = Server::start_with(["--rename-command", "EVALSHA", ""]).unwrap();
     cli.fails(
@@ -346,7 +365,10 @@ fn renamed_command_is_named_as_a_cause(cli: Cli) {
 #[rstest]
 #[case("job\r", "a carriage return")]
 #[case("\u{feff}job", "a byte order mark")]
-fn name_from_a_windows_file_can_be_removed_but_not_run(
+#[case(" job", "begins with a space (U+0020)")]
+#[case("job\t", "ends with a tab (U+0009)")]
+#[case("job\u{a0}", "ends with a no-break space (U+00A0)")]
+fn name_from_a_saved_list_can_be_removed_but_not_run(
     cli: Cli,
     #[case] name: &str,
     #[case] character: &str,

@@ -23,6 +23,7 @@ mod leases;
 mod network_faults;
 mod overdue;
 mod predecessor;
+mod query;
 mod resource_usage;
 mod retention;
 mod run;

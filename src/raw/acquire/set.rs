@@ -178,7 +178,7 @@ impl Drop for RawMultiGuard {
 
 /// Whether `requests` are for different slots of a cluster, and so perhaps for different shards.
 fn spans_slots(client: &ClientInner, requests: &[AcquireRequest]) -> bool {
-    let slot = |request: &AcquireRequest| slot_of(&request.keys.lock);
+    let slot = |request: &AcquireRequest| slot_of(&*request.keys.lock);
     let is_elsewhere = |request| slot(request) != slot(&requests[0]);
     client.backend.store.kind() == TopologyKind::Cluster && requests.iter().any(is_elsewhere)
 }

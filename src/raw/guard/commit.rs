@@ -1,5 +1,6 @@
 //! Writes under a lease whose result the caller has to know: a fenced transaction, and the release
-//! that records the outcome of a job. `store` has a third, the write of a shared value.
+//! that records the outcome of a job. `store` has a third, the write of a shared value. A query is
+//! a transaction under no leases.
 //!
 //! None of them can be left to the background, so they ride out an outage on the caller's thread.
 //! [`Retries`] has the pauses and the time limit for all of them. They differ in what is safe to
@@ -21,10 +22,13 @@ use redis::{FromRedisValue, Pipeline};
 
 use super::RawGuard;
 use super::release::{interpret, release_command};
-use crate::backend::{Backend, Hazard};
+use crate::backend::{Backend, Hazard, TopologyKind};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{Cleanup, Expected, Fence, Outcome, Ownership, Transaction};
-use crate::raw::lease::{Lease, LeaseState};
+use crate::raw::client::ClientInner;
+#[cfg(feature = "serde")]
+use crate::raw::lease::LeaseState;
+use crate::raw::lease::{Lease, LeaseContext};
 use crate::timing::{Backoff, MAX_CONFIRM_TIME, POLL_INTERVAL, RETRY_DELAY};
 use crate::transport::{Commit, Failure, RoundTrips, Watched};
 use crate::util::signal::Signal;
@@ -50,11 +54,26 @@ pub(crate) fn transaction_if<T: FromRedisValue>(
     pipeline: &Pipeline,
 ) -> Result<T> {
     let first = leases[0];
-    let result = commit(leases, expected, pipeline);
+    let result = commit_fenced(leases, expected, pipeline);
     first.delay_error(result.map_err(|error| error.or_about(first.subject())))
 }
 
-fn commit<T: FromRedisValue>(
+/// Commits `pipeline` without a lock.
+pub(crate) fn query<T: FromRedisValue>(client: &ClientInner, pipeline: &Pipeline) -> Result<T> {
+    client.check_not_forked()?;
+    let transaction = Transaction::unfenced(&client.settings.namespace, pipeline)?;
+    // One shard's answer to `KEYS` or `DBSIZE` would pass for that of the whole cluster.
+    if client.backend.store.kind() == TopologyKind::Cluster && !transaction.has_key() {
+        let message = "on a cluster, a query needs a key to select its shard";
+        return Err(Error::invalid(message));
+    }
+    let context = &client.context;
+    let max_outage = client.settings.defaults.lease.max_outage();
+    let result = commit(&client.backend, context, &[], &transaction, max_outage);
+    context.exit.delay_error(result)
+}
+
+fn commit_fenced<T: FromRedisValue>(
     leases: &[&Lease],
     expected: Option<&Expected>,
     pipeline: &Pipeline,
@@ -64,15 +83,27 @@ fn commit<T: FromRedisValue>(
         keys: lease.keys().clone(),
         owner: lease.state.owner(),
     });
-    let mut transaction = Transaction::new(fences.collect(), pipeline)?;
+    let mut transaction = Transaction::fenced(fences.collect(), pipeline)?;
     transaction.expected = expected;
     let backend = first.backend()?;
+    let max_outage = first.policy().max_outage();
+    commit(&backend, &first.context, leases, &transaction, max_outage)
+}
+
+/// `leases` are those of the transaction's fences.
+fn commit<T: FromRedisValue>(
+    backend: &Backend,
+    context: &LeaseContext,
+    leases: &[&Lease],
+    transaction: &Transaction,
+    max_outage: Duration,
+) -> Result<T> {
     let primaries = backend.primaries().map_err(|_| {
         let message = "Redlock does not support transactions";
         Error::new(ErrorKind::Unsupported, message).with_hint("use fencing tokens")
     })?;
-    let max_outage = first.policy().max_outage();
-    let mut retries = Retries::during_outage(first);
+    let ended = leases.first().map(|lease| &*lease.state.ended);
+    let mut retries = Retries::interruptible(context, ended, max_outage);
     let mut last_error: Option<Error> = None;
     let mut has_aborted = false;
     loop {
@@ -86,7 +117,7 @@ fn commit<T: FromRedisValue>(
         let remaining = leases.iter().map(|lease| lease.remaining());
         let await_until = Instant::now() + remaining.fold(max_outage, Ord::min);
         let timeout = || {
-            if first.context.is_cancelled() {
+            if context.is_cancelled() {
                 return Duration::ZERO;
             }
             await_until.saturating_duration_since(Instant::now())
@@ -97,7 +128,7 @@ fn commit<T: FromRedisValue>(
         } else {
             RoundTrips::Two(&timeout)
         };
-        let failure = match primaries.transact(&transaction, round_trips, backend.budget()) {
+        let failure = match primaries.transact(transaction, round_trips, backend.budget()) {
             Ok(Commit::Committed(results)) => return transaction.decode(results),
             Ok(Commit::Unmet(index)) if let Some(lease) = leases.get(index) => {
                 return Err(lease.state.lose(LossReason::Revoked));
@@ -108,7 +139,7 @@ fn commit<T: FromRedisValue>(
             Ok(Commit::Aborted) => {
                 let message = "renewals kept aborting the transaction";
                 let error = Error::new(ErrorKind::LeaseTooShort, message);
-                if expected.is_some() && mem::replace(&mut has_aborted, true) {
+                if transaction.expected.is_some() && mem::replace(&mut has_aborted, true) {
                     return Err(error);
                 }
                 last_error = Some(error);
@@ -220,19 +251,32 @@ fn confirm(
 
 /// Rides out an outage: when a write makes its next attempt, and when it gives up.
 pub(super) struct Retries<'a> {
-    /// The lease whose end, or whose client's cancellation, interrupts a pause.
-    lease: Option<&'a LeaseState>,
+    /// The client whose cancellation fails a pause.
+    context: Option<&'a LeaseContext>,
+    /// The end of the lease, which cuts a pause short.
+    ended: Option<&'a Signal>,
     backoff: Backoff,
     pub(super) give_up_at: Instant,
 }
 
 impl<'a> Retries<'a> {
     /// Backs off for as long as the policy of `lease` tolerates an outage.
+    #[cfg(feature = "serde")]
     pub(super) fn during_outage(lease: &'a LeaseState) -> Self {
+        let max_outage = lease.policy().max_outage();
+        Self::interruptible(&lease.context, Some(&lease.ended), max_outage)
+    }
+
+    fn interruptible(
+        context: &'a LeaseContext,
+        ended: Option<&'a Signal>,
+        limit: Duration,
+    ) -> Self {
         Self {
-            lease: Some(lease),
+            context: Some(context),
+            ended,
             backoff: Backoff::new(RETRY_DELAY, POLL_INTERVAL),
-            give_up_at: Instant::now() + lease.policy().max_outage(),
+            give_up_at: Instant::now() + limit,
         }
     }
 
@@ -240,7 +284,8 @@ impl<'a> Retries<'a> {
     /// not grow, so that the outcome arrives before another host's next attempt.
     fn uninterruptible(give_up_at: Instant) -> Self {
         Self {
-            lease: None,
+            context: None,
+            ended: None,
             backoff: Backoff::new(RETRY_DELAY, RETRY_DELAY),
             give_up_at,
         }
@@ -263,14 +308,14 @@ impl<'a> Retries<'a> {
     }
 
     pub(super) fn pause_until(&self, until: Instant) -> Result<()> {
-        let Some(lease) = self.lease else {
+        let Some(context) = self.context else {
             thread::sleep(until.saturating_duration_since(Instant::now()));
             return Ok(());
         };
-        let cancellations = lease.context.cancellations().map(|signal| &**signal);
-        let signals: Vec<_> = cancellations.chain([&*lease.ended]).collect();
+        let cancellations = context.cancellations().map(|signal| &**signal);
+        let signals: Vec<_> = cancellations.chain(self.ended).collect();
         Signal::wait_for_any(&signals, until);
-        if lease.context.is_cancelled() {
+        if context.is_cancelled() {
             let message = "the transaction was cancelled during an outage";
             return Err(Error::new(ErrorKind::Cancelled, message));
         }

@@ -181,6 +181,11 @@ impl Connection {
         self.has_hung_up() || self.received_at().elapsed() >= MAX_IDLE
     }
 
+    /// Whether the server has just served this socket. Call this only between requests.
+    pub(crate) fn has_just_worked(&mut self) -> bool {
+        self.working.is_some() && !self.may_be_closed()
+    }
+
     /// Counts a hangup as the failure that a request would have met. This is for a connection that
     /// is replaced because of its age, whose successor would otherwise inherit its [`Lineage`].
     pub(super) fn record_hangup(&mut self) {

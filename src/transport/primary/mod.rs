@@ -74,7 +74,7 @@ impl Primaries {
         Box::new(move |budget| self.complete(&command, progress, budget, &budget))
     }
 
-    /// Makes one attempt at a fenced transaction.
+    /// Makes one attempt at a transaction.
     pub(crate) fn transact(
         &self,
         transaction: &dyn Watched,
@@ -91,7 +91,7 @@ impl Primaries {
     /// Reads the string at `key`, without a fence.
     #[cfg(feature = "serde")]
     pub(crate) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
-        let route = self.route(key, Routing::DEFAULT, budget)?;
+        let route = self.route(key.as_bytes(), Routing::DEFAULT, budget)?;
         route.follow(budget, |node, addressing| {
             let reply = node.get(addressing, key, budget)?;
             reply.confirm(&Get, &node.replicas, &budget)
@@ -127,7 +127,7 @@ impl Primaries {
 
     pub(crate) fn ping(&self, budget: Budget) -> Result<Duration, Failure> {
         // On a cluster, the empty key selects slot 0.
-        let route = self.route("", Routing::DEFAULT, budget)?;
+        let route = self.route(b"", Routing::DEFAULT, budget)?;
         route.follow(budget, |node, _| node.ping(budget))
     }
 

@@ -68,7 +68,7 @@ impl Primaries {
     /// Finds the primary that serves `key`.
     pub(super) fn route(
         &self,
-        key: &str,
+        key: &[u8],
         routing: Routing,
         budget: Budget,
     ) -> Result<Route<'_>, Failure> {

@@ -1,4 +1,4 @@
-//! One attempt at a fenced transaction on one node.
+//! One attempt at a transaction on one node.
 //!
 //! An attempt takes two round trips, which a [`Watched`] builds. The first watches and checks its
 //! conditions, and contains none of the application's commands, so it is safe to repeat. The second
@@ -11,15 +11,19 @@
 //! to the pool inside the `MULTI`. A write with the same conditions that gets this socket skips its
 //! first round trip. That is as safe as making it, because the `WATCH` has been in force ever since
 //! the check. The socket is not reserved for that write, or slow callers would starve the pool.
+//!
+//! A single command without conditions needs neither `WATCH` nor `MULTI` to be correct. Its first
+//! round trip only shows that the socket works, so one that has just worked goes without.
 
 mod replies;
 mod watch;
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use self::replies::Commit;
-use self::replies::{check_accepted, check_conditions, interpret_commit};
+use self::replies::{check_accepted, check_conditions, check_multi, interpret_commit};
 pub(super) use self::watch::honors_watch;
 use super::confirmation::{Operation, Reply, Stakes};
 use super::hold::Hold;
@@ -39,6 +43,13 @@ type CommitTimeout<'a> = &'a dyn Fn() -> Duration;
 
 /// How an attempt has ended, and the result of the `WAIT` behind its commit.
 type Outcome = (Commit, Option<Result<Acks, Failure>>);
+
+/// Whether the first half has put the socket inside a `MULTI`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Multi {
+    Accepted,
+    Unsent,
+}
 
 /// How an attempt sends the two halves of a transaction.
 #[derive(Clone, Copy)]
@@ -110,9 +121,9 @@ impl Node {
             // Connecting has failed, and `prepared` says why.
             Err(closed) => return Err(prepared.err().unwrap_or(closed)),
         };
-        let result = prepared.and_then(|refusal| match refusal {
-            Some(refusal) => Ok((refusal, None)),
-            None => self.commit(connection, transaction, timeout, budget),
+        let result = prepared.and_then(|prepared| match prepared {
+            Break(refusal) => Ok((refusal, None)),
+            Continue(multi) => self.commit(connection, transaction, multi, timeout, budget),
         });
         finish(connection, result, budget)
     }
@@ -124,6 +135,7 @@ impl Node {
         &self,
         connection: &mut Connection,
         transaction: &dyn Watched,
+        multi: Multi,
         timeout: CommitTimeout<'_>,
         budget: Budget,
     ) -> Result<Outcome, Failure> {
@@ -154,10 +166,34 @@ impl Node {
             Scope::All
         };
         let mut request = Request::new(redis::pipe(), budget);
+        if multi == Multi::Unsent {
+            transaction.prepare(&mut request.commands);
+        }
         transaction.commit(&mut request.commands);
         let wait = self.replicas.wait(scope, term, io);
+        // `WAIT` covers only what precedes this socket's last write, and a script may write
+        // nothing:
+        //
+        // 1. A script commits, but its reply is lost, and no replica has it yet.
+        // 2. The caller starts over on another socket, where the script finds its work done.
+        //
+        // Without this write, step 2 would confirm work that a failover can still undo. Under a
+        // lock, the acquire of step 2 serves the same purpose.
+        let has_probe = wait.is_some() && !transaction.is_conditional();
+        if has_probe {
+            let key = transaction.keys().probe();
+            request.commands.cmd("SET").arg(key).arg(1).arg("PX").arg(1);
+        }
         direct::send_with(connection, &mut request, wait, read);
-        let commit = interpret_commit(connection, transaction, request.take_replies()?)?;
+        let mut replies = request.take_replies()?;
+        if has_probe {
+            // An ACL may deny it, which must not fail a commit.
+            replies.pop();
+        }
+        if multi == Multi::Unsent {
+            check_multi(connection, replies.remove(0))?;
+        }
+        let commit = interpret_commit(connection, transaction, replies)?;
         if !matches!(commit, Commit::Committed(_)) {
             return Ok((commit, None));
         }
@@ -179,18 +215,24 @@ impl Node {
     }
 }
 
-/// Makes the first round trip. Returns how the attempt ends, unless it may commit.
+/// Makes the first round trip if that is needed. Breaks with the end of an attempt that must not
+/// commit.
 fn prepare(
     connection: &mut Connection,
     transaction: &dyn Watched,
     replicas: &Arc<Replicas>,
     budget: Budget,
-) -> Result<Option<Commit>, Failure> {
-    if !transaction.is_read() && !honors_watch(connection, transaction.keys(), budget)? {
+) -> Result<ControlFlow<Commit, Multi>, Failure> {
+    let needs_watch = transaction.is_conditional() && !transaction.is_read();
+    if needs_watch && !honors_watch(connection, transaction.keys(), budget)? {
         return Err(Error::ignored_watch(&connection.address()).into());
     }
-    let mut commands = redis::pipe();
     let has_survey = replicas.needs_survey();
+    let needs_multi = transaction.is_conditional() || !transaction.is_single();
+    if !needs_multi && !has_survey && connection.has_just_worked() {
+        return Ok(Continue(Multi::Unsent));
+    }
+    let mut commands = redis::pipe();
     if has_survey {
         commands.add_command(question());
     }
@@ -201,13 +243,14 @@ fn prepare(
             && transaction.unmet_condition(&open.replies).is_none()
     };
     if connection.resume(suits) {
-        return Ok(None);
+        return Ok(Continue(Multi::Accepted));
     }
     let mut replies = connection.send_pipeline(&commands, budget)?;
     if has_survey {
         replicas.record_answer(connection.term(), Some(&replies.remove(0)));
     }
-    check_conditions(connection, transaction, &replies)
+    let refusal = check_conditions(connection, transaction, &replies)?;
+    Ok(refusal.map_or(Continue(Multi::Accepted), Break))
 }
 
 /// Makes both round trips as one, in reverse order. An owner never gets back a lock that it has
@@ -218,13 +261,19 @@ fn read(
     budget: Budget,
 ) -> Result<Outcome, Failure> {
     assert!(transaction.is_read(), "a write must wait for its fences");
+    let mut commands = redis::pipe();
+    transaction.commit(commands.cmd("MULTI"));
+    if !transaction.is_conditional() {
+        let mut results = connection.send_pipeline(&commands, budget)?;
+        check_accepted(connection, transaction, &[results.remove(0)])?;
+        return Ok((interpret_commit(connection, transaction, results)?, None));
+    }
+
     let mut first_half = redis::pipe();
     transaction.prepare(&mut first_half);
     // A write can follow only if the server honors `WATCH`, which the client's first write tests.
     let stays_open = connection.has(Capability::Watch) == Some(true);
 
-    let mut commands = redis::pipe();
-    transaction.commit(commands.cmd("MULTI"));
     let read_len = commands.len();
     transaction.prepare(&mut commands);
     if !stays_open {

@@ -5,7 +5,7 @@ use redis::{RedisError, ServerError, Value};
 use crate::error::{Delivery, Error, ErrorKind, MIGRATION_HINT};
 use crate::transport::command::{KeyGroup, Watched};
 use crate::transport::connection::Connection;
-use crate::transport::error_reply::REHASHING;
+use crate::transport::error_reply::{REHASHING, is_from_replica};
 use crate::transport::{Cause, Failure};
 use crate::util::slot::slot_of;
 
@@ -33,6 +33,12 @@ pub(super) fn interpret_commit(
             let problem = "drops commands from transactions";
             let error = Error::unsupported_proxy(&connection.address(), problem);
             Err(Failure::maybe_applied(error))
+        }
+        // A replica rejects a plain write as it is queued, but a script only once that writes.
+        // The script could have made that error up, so it does not prove that nothing was written.
+        Some(Value::Array(results)) if let Some(error) = results.iter().find_map(replica_error) => {
+            let failure = connection.handle_error(error);
+            Err(failure.with_delivery(Delivery::MaybeApplied))
         }
         Some(Value::Array(results)) => Ok(Commit::Committed(results)),
         Some(Value::Nil) => Ok(Commit::Aborted),
@@ -62,6 +68,22 @@ pub(super) fn interpret_commit(
             Err(failure)
         }
         _ => Err(Failure::malformed(&connection.address(), "EXEC")),
+    }
+}
+
+fn replica_error(result: &Value) -> Option<RedisError> {
+    match result {
+        Value::ServerError(error) => Some(error.clone().into()).filter(is_from_replica),
+        _ => None,
+    }
+}
+
+/// Fails if the server has rejected a `MULTI` that was sent together with its command. That command
+/// may then have run by itself.
+pub(super) fn check_multi(connection: &mut Connection, reply: Value) -> Result<(), Failure> {
+    match connection.check(reply) {
+        Ok(_) => Ok(()),
+        Err(failure) => Err(failure.for_later_requests()),
     }
 }
 
@@ -109,7 +131,7 @@ pub(super) fn check_accepted(
     Ok(())
 }
 
-/// Classifies an error reply that prevented a commit under the lock with `keys`.
+/// Classifies an error reply that prevented a commit on the node of `keys`.
 pub(super) fn rejection(
     connection: &mut Connection,
     keys: &dyn KeyGroup,
@@ -123,15 +145,15 @@ pub(super) fn rejection(
         .is_some_and(|(_, other)| other != slot);
     if error.code() == Some("CROSSSLOT") || redirects_other_slot {
         return Failure::not_applied(
-            Error::invalid("the keys of a transaction must share the lock's hash slot")
-                .with_hint("give the lock name and the keys one hash tag, such as {stock}"),
+            Error::invalid("the keys of a transaction and of its lock must share a hash slot")
+                .with_hint("give the keys and any lock name one hash tag, such as {stock}"),
         );
     }
     let failure = connection.handle_error(error);
     match failure.cause {
         // The lock and the data may be on different nodes, so wait for the migration to finish.
         Cause::Ask(_) => {
-            let error = Error::unavailable("the lock's slot is being migrated");
+            let error = Error::unavailable("the transaction's slot is being migrated");
             Failure::not_applied(error.with_hint(MIGRATION_HINT)).with_cause(Cause::Migrating)
         }
         _ => failure.with_delivery(Delivery::NotApplied),

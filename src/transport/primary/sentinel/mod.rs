@@ -33,7 +33,7 @@ use parking_lot::{FairMutex, Mutex};
 use redis::Value;
 
 use self::replicas::ListedReplica;
-use crate::error::{Delivery, Error, ErrorKind, Result};
+use crate::error::{Delivery, Error, ErrorKind, Remedy, Result};
 use crate::timing::{RETRY_DELAY, SUSPENSION};
 use crate::transport::authority::Authority;
 use crate::transport::config::Access;
@@ -446,8 +446,18 @@ fn query(sentinel: &Node, service: &str, budget: Budget) -> (Answer, Vec<ListedR
             parse_primary(sentinel, service, primary),
             replicas.map(replicas::parse).unwrap_or_default(),
         ),
-        Err(failure) => (Err(failure.error), Vec::new()),
+        Err(failure) => (Err(advise_on_password(failure.error)), Vec::new()),
     }
+}
+
+/// The client's own credentials are never sent to a sentinel, so the usual advice would not help.
+fn advise_on_password(error: Error) -> Error {
+    if error.remedy() != Some(Remedy::Password) {
+        return error;
+    }
+    let hint = "put the sentinels' password in each of their URLs, as in \
+                redis://:PASSWORD@HOST:26379";
+    error.suggesting(Remedy::SentinelPassword, hint)
 }
 
 fn parse_primary(sentinel: &Node, service: &str, reply: Value) -> Answer {

@@ -106,3 +106,19 @@ fn after_a_late_switch(#[values(1, 5, 30)] delay: u64) {
         rules::renewals_reveal_a_switch_after(secs(delay), &shard, way);
     });
 }
+
+/// A repeated script finds that its first attempt has done the work, on another connection.
+#[test]
+fn query_that_writes_nothing_waits_for_what_it_has_seen() -> TestResult {
+    let shard = Shard::start(Discovery::OneAddress);
+    let client = shard.builder().build()?;
+    let mut claim = redis::pipe();
+    claim.set_nx("done", 1);
+    client.query::<()>(redis::pipe().set("warm", 1))?;
+    shard.links[0].set_lag(ms(400));
+    shard.primary.query::<()>("SET done 1");
+    assert_eq!(client.query::<(bool,)>(&claim)?, (false,));
+    shard.links[0].cut();
+    assert!(shard.successor().exists("done"));
+    Ok(())
+}

@@ -10,12 +10,12 @@ use test_support::prelude::*;
 use crate::deployment::replicas::fixtures::shard::{LONG_TTL, Shard, bystander};
 
 pub(super) const LOCK: &str = "a";
-/// A fenced read gets this key.
+/// A read gets this key.
 pub(super) const DATA: &str = "{a}data";
 /// A transaction increments this key.
 pub(super) const COUNT: &str = "{a}count";
 
-pub(super) const WAYS: [Way; 12] = [
+pub(super) const WAYS: [Way; 15] = [
     way("alone", Effect::Grant, alone),
     way("multiplexed", Effect::Grant, multiplexed),
     way("poll", Effect::Grant, poll),
@@ -26,6 +26,9 @@ pub(super) const WAYS: [Way; 12] = [
     way("fenced read", Effect::Read, fenced_read),
     way("transaction", Effect::Commit, transaction),
     way("resumed transaction", Effect::Commit, resumed_transaction),
+    way("lookup", Effect::Read, lookup),
+    way("single query", Effect::Commit, single_query),
+    way("query", Effect::Commit, query),
     way("shared value", Effect::Completion, shared_value),
     way("shared turn", Effect::Completion, shared_turn),
 ];
@@ -241,6 +244,33 @@ fn resumed_transaction(_: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
         Ok(Box::new(move |primary| {
             stores(primary, guard.lease()) && commits(primary) == 1
         }))
+    }))
+}
+
+fn lookup(_: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
+    let client = warm_client(builder)?;
+    Ok(Call::new(client.clone(), named("EXEC"), move || {
+        let (value,): (Option<String>,) = client.query(pipe().get(DATA))?;
+        Ok(Box::new(move |primary| {
+            get(&mut primary.connection(), DATA) == value
+        }))
+    }))
+}
+
+/// The write shares its round trip with the `MULTI`.
+fn single_query(_: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
+    unfenced_commit(builder, pipe().incr(COUNT, 1).clone())
+}
+
+fn query(_: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
+    unfenced_commit(builder, pipe().incr(COUNT, 1).del("{a}other").clone())
+}
+
+fn unfenced_commit(builder: ClientBuilder, pipeline: redis::Pipeline) -> Result<Call> {
+    let client = warm_client(builder)?;
+    Ok(Call::new(client.clone(), named("EXEC"), move || {
+        client.query::<()>(&pipeline)?;
+        Ok(Box::new(|primary| commits(primary) == 1))
     }))
 }
 

@@ -1,0 +1,139 @@
+//! `Client::query` is a transaction without a fence. `replicas::table` has its rules for failovers.
+
+use leasehold::redis::{Script, pipe};
+
+use crate::conformance::fixture::*;
+
+fn increment() -> Script {
+    Script::new("return redis.call('INCR', KEYS[1])")
+}
+
+fn run_script(client: &Client, key: &[u8]) -> Result<u32> {
+    let script = increment();
+    let mut pipeline = pipe();
+    pipeline.load_script(&script).ignore();
+    let (count,) = client.query(pipeline.invoke_script(&script.key(key)))?;
+    Ok(count)
+}
+
+fn count(server: &ProxiedServer) -> u32 {
+    server.query::<Option<u32>>("GET count").unwrap_or(0)
+}
+
+/// Returns a client that has already learned what it needs to know about the server.
+fn start() -> (ProxiedServer, Client) {
+    let server = ProxiedServer::start();
+    let client = client_with_long_timeouts(server.builder());
+    run_script(&client, b"warm").unwrap();
+    (server, client)
+}
+
+/// A write also checks an idle socket and the replicas once a second, so this takes the best try.
+fn round_trips(server: &ProxiedServer, call: impl Fn()) -> usize {
+    let tries = (0..20).map(|_| {
+        server.proxy.reset_counts();
+        call();
+        server.proxy.round_trips()
+    });
+    tries.min().unwrap()
+}
+
+#[test]
+fn lookup_or_script_takes_one_round_trip_and_several_writes_take_two() {
+    let (server, client) = start();
+    let lookup = || {
+        let replies: (u32, Option<u32>) = client.query(pipe().get("warm").get("none")).unwrap();
+        assert_eq!(replies, (1, None));
+    };
+    assert_eq!(round_trips(&server, lookup), 1);
+    let script = || _ = run_script(&client, b"count").unwrap();
+    assert_eq!(round_trips(&server, script), 1);
+    let writes = || client.query(pipe().incr("count", 1).del("a")).unwrap();
+    assert_eq!(round_trips(&server, writes), 2);
+    assert_eq!(count(&server), 40);
+}
+
+#[test]
+fn commands_that_a_transaction_rejects_are_not_sent() {
+    let (server, client) = start();
+    server.proxy.reset_counts();
+    let names = "exec Discard MULTI WATCH SELECT RESET AUTH HELLO CLIENT SUBSCRIBE FLUSHALL QUIT";
+    for command in names.split(' ').map(redis::cmd).chain([redis::Cmd::new()]) {
+        let result = client.query::<()>(pipe().add_command(command));
+        assert_err(result, InvalidOptions);
+    }
+    assert_eq!(server.proxy.round_trips(), 0);
+}
+
+#[test]
+fn denied_multi_never_lets_a_write_pass_for_unapplied() {
+    let (server, client) = start();
+    server.query::<()>("ACL SETUSER default -multi");
+    let error = client.query::<()>(pipe().incr("count", 1).incr("count", 1));
+    assert!(!assert_err(error, Unsupported).is_indeterminate());
+    assert_eq!(count(&server), 0);
+
+    let error = client.query::<()>(pipe().incr("count", 1)).unwrap_err();
+    assert_eq!(count(&server), u32::from(error.is_indeterminate()));
+}
+
+#[test]
+fn closed_socket_does_not_make_a_write_indeterminate() -> TestResult {
+    let server = Server::start()?;
+    let client = server.client();
+    assert_eq!(run_script(&client, b"count")?, 1);
+    server.restart()?;
+    assert_eq!(run_script(&client, b"count")?, 1);
+    Ok(())
+}
+
+#[test]
+fn failed_script_must_not_start_over() {
+    let (_server, client) = start();
+    let () = client.query(pipe().set("count", "text")).unwrap();
+    let error = run_script(&client, b"count").unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Command);
+    assert!(error.is_indeterminate() && !error.may_start_over());
+}
+
+#[test]
+fn script_that_meets_a_demoted_primary_may_start_over() -> TestResult {
+    let server = ProxiedServer::start();
+    // Such a client asks no question that would reveal the new role first.
+    let client = client_with_long_timeouts(server.builder().min_replicas(0));
+    run_script(&client, b"warm")?;
+    let nowhere = ProxiedServer::start();
+    nowhere.proxy.refuse(true);
+    server.query::<()>(&format!("REPLICAOF 127.0.0.1 {}", nowhere.proxy.port()));
+    let error = assert_err(run_script(&client, b"count"), Indeterminate);
+    assert!(error.may_start_over());
+    server.query::<()>("REPLICAOF NO ONE");
+    assert_eq!(run_script(&client, b"count")?, 1);
+    Ok(())
+}
+
+#[test]
+fn keys_choose_the_shard_of_a_cluster() -> TestResult {
+    let cluster = ClusterFixture::start(2, 0);
+    let client = client_with_long_timeouts(cluster.builder().namespace("shop"));
+    let keys = [0, 1].map(|node| cluster.name_on("count", node));
+    for (node, key) in cluster.nodes.iter().zip(&keys) {
+        assert_eq!(run_script(&client, key.as_bytes())?, 1);
+        assert_eq!(client.query::<(u32,)>(pipe().get(key))?, (1,));
+        assert!(node.exists(key));
+    }
+    assert_eq!(run_script(&client, b"\xff}\xfe")?, 1);
+
+    let both = client.query::<()>(pipe().del(&keys[0]).del(&keys[1]));
+    assert_err(both, InvalidOptions);
+    assert!(cluster.nodes[0].exists(&keys[0]));
+    assert_err(client.query::<()>(pipe().cmd("DBSIZE")), InvalidOptions);
+    Ok(())
+}
+
+#[test]
+fn redlock_is_unsupported() -> TestResult {
+    let client = Client::builder().redlock(["redis://127.0.0.1:1"]).build()?;
+    assert_err(client.query::<()>(pipe().get("a")), Unsupported);
+    Ok(())
+}
