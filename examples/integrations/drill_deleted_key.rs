@@ -28,7 +28,7 @@ fn drill(db: &Database) -> Result<()> {
 
     // An owned guard is exempt from deadlock detection, so this thread can play both holders.
     let first = connect()?.mutex("stock").lock()?.into_sendable();
-    redis::Cmd::del("stock").exec(&mut redis::Client::open(server.url())?)?;
+    let () = connect()?.query(redis::pipe().del("stock"))?;
     let deleted_at = Instant::now();
     let _second = connect()?.mutex("stock").try_lock()?;
     println!("deleted the key, and a second client acquired the lock");

@@ -3,9 +3,8 @@
 
 use std::io::{self, BufRead, BufReader, Lines, Write};
 use std::net::TcpStream;
-use std::process::{self, ChildStdout, Command, Stdio};
+use std::process::{self, ChildStdout, Command, ExitStatus, Stdio};
 
-use leasehold::testing::lose;
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::prelude::*;
 
@@ -36,12 +35,20 @@ impl Service {
 
     /// Sends `SIGTERM`, and returns what the service has printed.
     fn stop(mut self) -> Vec<String> {
-        kill_process(Pid::from_child(&self.process), Signal::TERM).unwrap();
+        self.signal(Signal::TERM);
+        assert!(self.wait().success());
+        self.output.by_ref().map(Result::unwrap).collect()
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).unwrap();
+    }
+
+    fn wait(&mut self) -> ExitStatus {
         eventually("the service exits", || {
             self.process.try_wait().unwrap().is_some()
         });
-        assert!(self.process.wait().unwrap().success());
-        self.output.by_ref().map(Result::unwrap).collect()
+        self.process.wait().unwrap()
     }
 }
 
@@ -61,11 +68,10 @@ fn request(address: &str, line: &str) -> String {
         io::read_to_string(stream)
     };
     let response = exchange().unwrap_or_default();
-    response
-        .split_whitespace()
-        .skip(1)
-        .collect::<Vec<_>>()
-        .join(" ")
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) => format!("{} {}", head.split(' ').nth(1).unwrap(), body.trim()),
+        None => String::new(),
+    }
 }
 
 /// Repeats a request while the answer invites that, as a client of the service does.
@@ -84,16 +90,27 @@ fn bank() -> ProxiedServer {
     server
 }
 
+/// Matches the `EXEC` of a transfer.
+fn is_commit() -> impl Matcher {
+    let is_writing = AtomicBool::new(false);
+    move |request: &Request| {
+        let is_receipt = request.name() == "SETEX";
+        is_writing.fetch_or(is_receipt, Ordering::SeqCst) && request.name() == "EXEC"
+    }
+}
+
+fn transfers(server: &ProxiedServer) -> usize {
+    server.query::<Vec<String>>("KEYS {bank}:transfer:*").len()
+}
+
 #[test]
 fn transfer_whose_reply_is_lost_is_applied_once() {
     let server = bank();
     let service = Service::start(&server.proxy.url());
     let call = |line| settle(|| service.address.clone(), line);
-    let is_writing = AtomicBool::new(false);
-    let is_commit = move |request: &Request| {
-        is_writing.fetch_or(request.name() == "SADD", Ordering::SeqCst) && request.name() == "EXEC"
-    };
-    let fault = server.proxy.once(is_commit, Action::DisconnectBeforeReply);
+    let fault = server
+        .proxy
+        .once(is_commit(), Action::DisconnectBeforeReply);
 
     assert_eq!(call("POST /transfers/1/alice/bob/600"), "200 done");
     assert_eq!(fault.hits(), 1);
@@ -109,21 +126,59 @@ fn transfer_whose_reply_is_lost_is_applied_once() {
         assert!(call(line).starts_with("400"), "{line}");
     }
     assert_eq!(call("GET /balances/bob,alice,carol"), "200 [600, 400, 0]");
+    assert!(server.ttl("{bank}:transfer:1") > secs(6 * 86_400));
 }
 
 #[test]
-fn view_keeps_a_crash_report_even_if_it_fails() -> TestResult {
+fn view_needs_no_lock() -> TestResult {
     let server = bank();
     let service = Service::start(&server.proxy.url());
     let view = || settle(|| service.address.clone(), "GET /balances/alice,bob");
-    let alice = server.direct_client().mutex("lock:{bank}:alice");
-    lose(alice.lock()?.lease());
+    let _guard = server.direct_client().mutex("lock:{bank}:alice").lock()?;
 
     assert_eq!(view(), "200 [1000, 0]");
     server.query::<()>("SET {bank}:balance:bob corrupt");
     assert!(view().starts_with("500"));
-    assert!(!alice.lock()?.predecessor().is_clean());
     Ok(())
+}
+
+/// Sends `signal` to a copy that hangs while it holds the accounts, which the requests of another
+/// copy are waiting for. Returns how the first copy has ended.
+fn interrupt_a_holder(signal: Signal) -> ExitStatus {
+    let server = bank();
+    let mut stuck = Service::start(&server.proxy.url());
+    let healthy = Service::start(&server.server.url());
+    // A lost read is repeated, so the holder is stuck for as long as it lives.
+    let hang = server.proxy.always(named("EXEC"), Action::DropReply);
+    let address = stuck.address.clone();
+    thread::spawn(move || request(&address, "POST /transfers/stuck/alice/bob/1"));
+    assert!(hang.wait_hit(TIMEOUT));
+
+    let address = || healthy.address.clone();
+    thread::scope(|scope| {
+        stuck.signal(signal);
+        for id in 0..8 {
+            let line = format!("POST /transfers/{id}/alice/bob/1");
+            scope.spawn(move || assert_eq!(settle(address, &line), "200 done"));
+        }
+        roughly_within(secs(5), || {
+            eventually_within(3 * TIMEOUT, "transfers resume", || transfers(&server) > 0)
+        });
+    });
+    assert_eq!(settle(address, "GET /balances/alice,bob"), "200 [992, 8]");
+    stuck.wait()
+}
+
+#[test]
+#[ignore = "long level"]
+fn transfers_resume_soon_after_a_holder_is_killed() {
+    assert_eq!(interrupt_a_holder(Signal::KILL).code(), None);
+}
+
+#[test]
+#[ignore = "long level"]
+fn holder_that_hangs_does_not_hold_up_a_shutdown() {
+    assert_eq!(interrupt_a_holder(Signal::TERM).code(), Some(1));
 }
 
 #[test]
@@ -161,7 +216,7 @@ fn rolling_upgrade_keeps_the_money_and_hands_over_the_duties() {
         }
         for round in 1..=2 {
             eventually_within(3 * TIMEOUT, "transfers are under way", || {
-                server.query::<usize>("SCARD {bank}:transfers") >= round * 10
+                transfers(&server) >= round * 10
             });
             output.extend(services.remove(0).stop());
             services.push(Service::start(&url));
