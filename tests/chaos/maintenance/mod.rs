@@ -14,6 +14,7 @@ mod runbook;
 mod servers;
 mod traffic;
 mod user;
+mod versions;
 
 use std::env;
 

@@ -36,6 +36,10 @@ pub(super) fn upgrade(servers: &Servers) {
     if servers.topology == Topology::Sentinel {
         for sentinel in &servers.voters {
             sentinel.restart(servers.downtime);
+            let command = format!("SENTINEL CKQUORUM {SERVICE_NAME}");
+            eventually_within(STOCK_TIMEOUT, "the sentinels have a quorum", || {
+                try_query::<()>(&mut sentinel.server.connection(), &command).is_ok()
+            });
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Servers with stock settings, which keep their data and their role across a restart.
 
 use std::collections::HashMap;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::{fs, ptr};
 
@@ -72,6 +73,11 @@ impl Machine {
         self.info(field).as_deref() == Some(value)
     }
 
+    /// Makes the next restart run `program`, if the server was started by `upgradable-server`.
+    pub(super) fn install(&self, program: &str) {
+        symlink(program, self.directory.path().join("installed")).unwrap();
+    }
+
     /// Restarts the server as a package manager does.
     pub(super) fn restart(&self, downtime: Duration) {
         self.save_config();
@@ -140,7 +146,8 @@ pub(super) struct Servers {
     address: Option<Forwarder>,
     /// The address leads to the shard's servers through these.
     fronts: Vec<Proxy>,
-    /// Locked while the address leads to a primary whose replica has been promoted.
+    /// Locked while the address is unfit for a new process, such as when it leads to a primary
+    /// whose replica has been promoted.
     pub(super) switch: Mutex<()>,
 }
 
@@ -208,9 +215,12 @@ impl Servers {
         machines.filter(|it| it.server.port() != port).collect()
     }
 
+    pub(super) fn machines(&self) -> impl Iterator<Item = &Machine> {
+        self.shard.iter().chain(&self.voters)
+    }
+
     pub(super) fn at(&self, url: &str) -> &Machine {
-        let mut machines = self.shard.iter().chain(&self.voters);
-        machines.find(|it| it.server.url() == url).unwrap()
+        self.machines().find(|it| it.server.url() == url).unwrap()
     }
 
     /// Waits until every sentinel or shard announces `count` replicas.
