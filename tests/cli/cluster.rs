@@ -55,9 +55,7 @@ fn namespace_is_a_literal_prefix_that_the_documented_acl_covers(
     let mut guide = include_str!("../../src/guide/servers.md").lines();
     let acl = guide.find(|line| line.starts_with("ACL SETUSER")).unwrap();
     let acl = portable_acl(acl).replace("billing", "app:prod");
-    servers
-        .node()
-        .query::<()>(&format!("{acl} +info +scan {permissions}"));
+    servers.node().query::<()>(&format!("{acl} {permissions}"));
     cli.set("LEASEHOLD_URL", "");
     cli.set(
         variable,

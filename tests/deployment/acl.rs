@@ -9,16 +9,36 @@ use crate::deployment::helpers::*;
 
 const GUIDE: &str = include_str!("../../src/guide/servers.md");
 
+/// Locks work without these, with less protection or speed, or with fewer ways to inspect them.
+const OPTIONAL: [&str; 8] = [
+    "blpop",
+    "rpush",
+    "info",
+    "wait",
+    "hlen",
+    "zcard",
+    "scan",
+    "pubsub|numsub",
+];
+
 fn documented_acl() -> String {
-    let line = GUIDE.lines().find(|line| line.starts_with("ACL SETUSER"));
-    portable_acl(line.unwrap()).replace("PASSWORD", SECRET)
+    let mut commands = GUIDE.lines().filter(|line| line.starts_with("ACL SETUSER"));
+    let acl = portable_acl(commands.next().unwrap());
+    assert_eq!(commands.next(), None);
+    acl.replace("PASSWORD", SECRET)
 }
 
-/// Starts a server with the documented user, modified by `rules`. Returns that user's URL too.
+fn minimal_acl() -> String {
+    let acl = documented_acl();
+    let rules = acl.split(" +").filter(|rule| !OPTIONAL.contains(rule));
+    rules.collect::<Vec<_>>().join(" +")
+}
+
+/// Starts a server with the minimal user, modified by `rules`. Returns that user's URL too.
 fn start(rules: &str) -> (Server, String) {
     let server = Server::start().unwrap();
     server.query::<()>("ACL SETUSER locks reset");
-    server.query::<()>(&format!("{} {rules}", documented_acl()));
+    server.query::<()>(&format!("{} {rules}", minimal_acl()));
     let url = with_credentials(&server.url(), "locks:s3cret");
     (server, url)
 }
@@ -61,6 +81,7 @@ fn use_everything(url: &str) -> leasehold::Result<()> {
     let value = client.shared_value::<u32>("value");
     value.update(|count| *count += 1)?;
     value.get()?;
+    client.query::<()>(&write)?;
     value.remove()?;
     let writer = client.rw_lock("job").write()?;
     writer.transaction::<()>(&write)?;
@@ -102,8 +123,8 @@ fn only_the_inspection_of_a_crowd_needs_the_commands_that_count() -> TestResult 
     assert_fails(semaphore.inspect(), ErrorKind::Unsupported);
     assert_fails(summarize(), ErrorKind::Unsupported);
 
-    let mut rules = GUIDE.lines().filter(|line| line.starts_with("ACL SETUSER"));
-    server.query::<()>(rules.nth(1).unwrap());
+    server.query::<()>(&documented_acl());
+    assert_eq!(client(&url).list("*")?.len(), 1);
     assert_eq!(semaphore.inspect()?.waiter_count, 1500);
     assert_eq!(summarize()?.holder_count, 100);
     Ok(())
@@ -136,7 +157,7 @@ fn shared_value_needs_no_channels() -> TestResult {
 fn each_documented_permission_is_necessary() {
     // Without these, waiters fall back to polling.
     let is_required = |command: &&str| !["publish", "subscribe"].contains(command);
-    for command in documented_acl().split(" +").skip(1).filter(is_required) {
+    for command in minimal_acl().split(" +").skip(1).filter(is_required) {
         println!("without {command}");
         let (_server, url) = start(&format!("-{command}"));
         let error = assert_fails(use_everything(&url), ErrorKind::Unsupported);
@@ -150,7 +171,7 @@ fn each_documented_permission_is_necessary() {
 #[case("~leasehold:lh:boot", Some(ErrorKind::Unsupported))]
 #[case("~leasehold:lh:boot +info", None)]
 fn redlock_needs_two_more_permissions(#[case] rules: &str, #[case] expected: Option<ErrorKind>) {
-    assert!(GUIDE.contains(rules));
+    assert!(rules.split(' ').all(|rule| GUIDE.contains(rule)));
     let (_server, url) = start(rules);
     let builder = Client::builder().redlock([url]).namespace("billing");
     let result = builder.build().and_then(|client| {

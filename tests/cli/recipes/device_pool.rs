@@ -17,8 +17,13 @@ fn encode(file: &str) -> Result<(), Box<dyn Error>> {
 
 fn encode_all(date: &str) -> Result<(), Box<dyn Error>> {
     let client = Client::from_env()?;
-    let files = fs::read_to_string(format!("{date}.txt"))?;
-    Batch::new(files.lines(), |file| client.job(format!("encode:{date}:{file}")))
+    let list = fs::read_to_string(format!("{date}.txt"))?;
+    let lines = list.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let files: Vec<_> = lines.filter(|line| !line.is_empty()).collect();
+    if files.is_empty() {
+        return Err(format!("no videos in {date}.txt").into());
+    }
+    Batch::new(files, |file| client.job(format!("encode:{date}:{file}")))
         .with_threads(DEVICES.len())
         .run(|file, _run| encode(file))?;
     Ok(())

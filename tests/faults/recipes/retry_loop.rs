@@ -1,22 +1,14 @@
-use leasehold::{Client, Error, ErrorKind, Result, redis};
+use leasehold::{Client, Result, redis};
 use std::{thread, time::Duration};
 
 fn transfer(client: &Client, id: u64, amount: i64) -> Result<()> {
     for _ in 0..9 {
         match try_transfer(client, id, amount) {
-            Err(error) if may_retry(&error) => thread::sleep(Duration::from_secs(1)),
+            Err(error) if error.may_start_over() => thread::sleep(Duration::from_secs(1)),
             result => return result,
         }
     }
     try_transfer(client, id, amount)
-}
-
-fn may_retry(error: &Error) -> bool {
-    // If one command of the write has failed, a retry would find the ID and report a success.
-    if error.kind() == ErrorKind::Command {
-        return false;
-    }
-    error.is_retryable() || error.is_lost() || error.is_indeterminate()
 }
 
 fn try_transfer(client: &Client, id: u64, amount: i64) -> Result<()> {
