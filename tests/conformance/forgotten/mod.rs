@@ -85,7 +85,7 @@ impl Contest {
 fn kinds(#[case] kind: LockType) {}
 
 #[apply(kinds)]
-fn exit_shortens_the_cooldown_of_a_forgotten_holder(kind: LockType) -> TestResult {
+fn exit_shortens_the_cooldown_of_a_forgotten_holder_that_was_alone(kind: LockType) -> TestResult {
     let server = Server::start()?;
     let client = server.client();
     let guard = kind
@@ -99,7 +99,12 @@ fn exit_shortens_the_cooldown_of_a_forgotten_holder(kind: LockType) -> TestResul
     let rival = kind.conflicting().of(&server.client(), "job");
     assert_err(rival.try_lock(), WouldBlock);
     leasehold::testing::begin_exit(&client);
-    roughly_within(secs(1), || rival.try_lock_for(TIMEOUT))?.unlock()?;
+    if matches!(kind, LockType::Read | LockType::Permits) {
+        // Another holder may not have noticed yet.
+        assert!(rival.inspect()?.expires_in > Some(HOUR / 2));
+    } else {
+        roughly_within(secs(1), || rival.try_lock_for(TIMEOUT))?.unlock()?;
+    }
     Ok(())
 }
 

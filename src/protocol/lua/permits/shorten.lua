@@ -12,9 +12,11 @@ local function shorten(lease, expiry_ms)
   retain(state)
 end
 
--- A cooldown that protects only this forgotten holder stands in for its lease.
+-- The cooldown of a forgotten holder stands in for its lease, unless it may have had company that
+-- has yet to renew.
 local protection = redis.call('HGET', keys.record, 'blocked')
-if field(protection, 'owner') == owner and is_protected(state, protection) then
+local is_alone = takes_whole_limit(owner) and field(protection, 'owner') == owner
+if is_alone and is_protected(state, protection) then
   local lease = field(protection, 'lease')
   shorten(lease, live_expiry_ms(state, lease))
 end
