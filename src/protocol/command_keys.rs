@@ -27,7 +27,8 @@ pub(super) fn keys_of<'a>(name: &[u8], args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let first = range(0, 1);
 
     match &*String::from_utf8_lossy(name).to_ascii_uppercase() {
-        "ECHO" | "KEYS" | "PING" | "PUBLISH" | "SCAN" | "SPUBLISH" => Vec::new(),
+        "ACL" | "CLUSTER" | "COMMAND" | "CONFIG" | "ECHO" | "FUNCTION" | "INFO" | "KEYS"
+        | "LATENCY" | "PING" | "PUBLISH" | "PUBSUB" | "SCAN" | "SLOWLOG" | "SPUBLISH" => Vec::new(),
         "DEL" | "EXISTS" | "MGET" | "PFCOUNT" | "PFMERGE" | "SDIFF" | "SDIFFSTORE" | "SINTER"
         | "SINTERSTORE" | "SUNION" | "SUNIONSTORE" | "TOUCH" | "UNLINK" => args.to_vec(),
         "BLMOVE" | "BRPOPLPUSH" | "COPY" | "GEOSEARCHSTORE" | "LCS" | "LMOVE" | "RENAME"

@@ -113,6 +113,23 @@ fn script_that_meets_a_demoted_primary_may_start_over() -> TestResult {
 }
 
 #[test]
+fn lookup_does_not_believe_a_demoted_primary() -> TestResult {
+    let (server, client) = start();
+    let nowhere = ProxiedServer::start();
+    nowhere.proxy.refuse(true);
+    server.query::<()>(&format!("REPLICAOF 127.0.0.1 {}", nowhere.proxy.port()));
+    server.proxy.reset_counts();
+    let lookup = thread::spawn(move || client.query::<(u32,)>(pipe().get("warm")));
+    eventually("the lookup is repeated", || {
+        lookup.is_finished() || server.proxy.count(named("EXEC")) > 1
+    });
+    assert!(!lookup.is_finished());
+    server.query::<()>("REPLICAOF NO ONE");
+    assert_eq!(join_thread(lookup)?, (1,));
+    Ok(())
+}
+
+#[test]
 fn keys_choose_the_shard_of_a_cluster() -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     let client = client_with_long_timeouts(cluster.builder().namespace("shop"));
@@ -127,7 +144,9 @@ fn keys_choose_the_shard_of_a_cluster() -> TestResult {
     let both = client.query::<()>(pipe().del(&keys[0]).del(&keys[1]));
     assert_err(both, InvalidOptions);
     assert!(cluster.nodes[0].exists(&keys[0]));
-    assert_err(client.query::<()>(pipe().cmd("DBSIZE")), InvalidOptions);
+    for keyless in [pipe().cmd("DBSIZE"), pipe().cmd("INFO").arg("keyspace")] {
+        assert_err(client.query::<()>(keyless), InvalidOptions);
+    }
     Ok(())
 }
 

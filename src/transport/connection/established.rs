@@ -115,7 +115,7 @@ impl Connection {
         };
         if endpoint.checks_role && connection.has(Capability::Hello) != Some(false) {
             connection.awaits_role = true;
-            let sent = connection.write(&role::request());
+            let sent = connection.write(&role::question().get_packed_command());
             sent.map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
         }
         Ok(connection)

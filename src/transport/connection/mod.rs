@@ -20,7 +20,7 @@ mod lineage;
 mod lockout;
 mod managed;
 mod resolver;
-mod role;
+pub(super) mod role;
 mod socket;
 mod tls;
 mod url;

@@ -3,18 +3,19 @@
 //! They keep naming one that has been made a replica behind their backs. If it is writable, it
 //! would grant locks that no other server knows of. Every new connection therefore asks for the
 //! role, with `HELLO`, which unlike `ROLE` needs no ACL permission, except on Redis 6.0. The first
-//! request follows at once, and its reply counts only if the answer is good.
+//! request follows at once, and its reply counts only if the answer is good. A lookup without a lock
+//! asks in the same way, on every topology.
 
 use redis::{RedisResult, Value};
 
 use crate::transport::error_reply::ErrorReply;
 
-pub(super) fn request() -> Vec<u8> {
-    redis::cmd("HELLO").arg(2).get_packed_command()
+pub(in crate::transport) fn question() -> redis::Cmd {
+    redis::cmd("HELLO").arg(2).clone()
 }
 
 /// Interprets the result of reading the reply. An error is that of the first request.
-pub(super) fn conclude(received: RedisResult<Value>) -> RedisResult<()> {
+pub(in crate::transport) fn conclude(received: RedisResult<Value>) -> RedisResult<()> {
     match received.and_then(Value::extract_error) {
         Ok(reply) if is_replica(&reply) => {
             let detail = Some("its role is replica".into());

@@ -34,7 +34,7 @@ use super::{Node, direct, overflow, preparation};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::timing::MAX_REPLICA_HOLD;
 use crate::transport::command::Watched;
-use crate::transport::connection::{Capability, Connection, OpenTransaction};
+use crate::transport::connection::{Capability, Connection, OpenTransaction, role};
 use crate::transport::{Budget, Failure, Scope};
 
 /// Returns how long the caller still waits for an `EXEC` that has been sent. A cancellation can
@@ -261,19 +261,16 @@ fn read(
     budget: Budget,
 ) -> Result<Outcome, Failure> {
     assert!(transaction.is_read(), "a write must wait for its fences");
-    let mut commands = redis::pipe();
-    transaction.commit(commands.cmd("MULTI"));
     if !transaction.is_conditional() {
-        let mut results = connection.send_pipeline(&commands, budget)?;
-        check_accepted(connection, transaction, &[results.remove(0)])?;
-        return Ok((interpret_commit(connection, transaction, results)?, None));
+        return look_up(connection, transaction, budget);
     }
-
     let mut first_half = redis::pipe();
     transaction.prepare(&mut first_half);
     // A write can follow only if the server honors `WATCH`, which the client's first write tests.
     let stays_open = connection.has(Capability::Watch) == Some(true);
 
+    let mut commands = redis::pipe();
+    transaction.commit(commands.cmd("MULTI"));
     let read_len = commands.len();
     transaction.prepare(&mut commands);
     if !stays_open {
@@ -292,6 +289,21 @@ fn read(
         connection.leave_open(OpenTransaction { request, replies });
     }
     Ok((refusal.unwrap_or(commit), None))
+}
+
+/// Makes a read without conditions. A demoted primary would answer it with stale data, and a client
+/// that only reads has no other way to notice that, so this asks for the server's role too.
+fn look_up(
+    connection: &mut Connection,
+    transaction: &dyn Watched,
+    budget: Budget,
+) -> Result<Outcome, Failure> {
+    let mut commands = redis::pipe();
+    transaction.commit(commands.add_command(role::question()).cmd("MULTI"));
+    let mut results = connection.send_pipeline(&commands, budget)?;
+    role::conclude(Ok(results.remove(0))).map_err(|error| connection.handle_error(error))?;
+    check_accepted(connection, transaction, &[results.remove(0)])?;
+    Ok((interpret_commit(connection, transaction, results)?, None))
 }
 
 /// Leaves `connection` fit for the next request or closes it, and seals the `result`.
