@@ -15,7 +15,7 @@ const CLOSING_PUNCTUATION: [char; 12] =
 const CUT: char = '…';
 
 /// How the name of a secret setting ends, as in `PGPASSWORD`, `Pwd` or `AccountKey`.
-const SECRET_NAMES: [&str; 11] = [
+const SECRET_NAMES: [&str; 12] = [
     "password",
     "passwd",
     "passphrase",
@@ -24,6 +24,7 @@ const SECRET_NAMES: [&str; 11] = [
     "secret",
     "token",
     "secretkey",
+    "privatekey",
     "apikey",
     "accesskey",
     "accountkey",
@@ -57,7 +58,9 @@ fn redact_settings(text: &str) -> String {
         }
         let after = after.trim_start();
         let (value, tail) = after.split_at(after.find(char::is_whitespace).unwrap_or(after.len()));
-        let may_continue = value.contains(QUOTES) || text.contains(';');
+        let precedes_setting = after.split(';').skip(1).any(|next| next.contains('='));
+        let has_semicolons = before.contains(';') || precedes_setting;
+        let may_continue = value.contains(QUOTES) || has_semicolons;
         rest = if may_continue { "" } else { tail };
         redacted.push(CUT);
     }
@@ -245,6 +248,8 @@ mod tests {
             ("mssql://db;password={a SECRET}", "mssql://db;…"),
             ("PGPASSWORD=SECRET psql failed", "PGPASSWORD=… psql failed"),
             ("SECRET_KEY=a DB_PASS=b", "SECRET_KEY=… DB_PASS=…"),
+            ("Password=a SECRET; Uid=sa", "Password=…"),
+            ("pwd=SECRET refused; retry", "pwd=… refused; retry"),
             ("key=orders/7 retries=3", "key=orders/7 retries=3"),
         ]);
     }
