@@ -114,18 +114,35 @@ fn script_that_meets_a_demoted_primary_may_start_over() -> TestResult {
 
 #[test]
 fn lookup_does_not_believe_a_demoted_primary() -> TestResult {
-    let (server, client) = start();
+    let server = ProxiedServer::start();
+    let client = client_with_long_timeouts(server.builder().min_replicas(0));
+    run_script(&client, b"warm")?;
     let nowhere = ProxiedServer::start();
     nowhere.proxy.refuse(true);
     server.query::<()>(&format!("REPLICAOF 127.0.0.1 {}", nowhere.proxy.port()));
     server.proxy.reset_counts();
     let lookup = thread::spawn(move || client.query::<(u32,)>(pipe().get("warm")));
-    eventually("the lookup is repeated", || {
-        lookup.is_finished() || server.proxy.count(named("EXEC")) > 1
+    eventually("the lookup is repeated twice", || {
+        lookup.is_finished() || server.proxy.count(|it| it.name() == "HELLO") > 2
     });
     assert!(!lookup.is_finished());
     server.query::<()>("REPLICAOF NO ONE");
     assert_eq!(join_thread(lookup)?, (1,));
+    Ok(())
+}
+
+#[test]
+fn lookup_works_behind_a_proxy_that_hangs_up_on_the_question_for_the_role() -> TestResult {
+    let (server, client) = start();
+    let is_question = |request: &Request| request.name() == "HELLO";
+    let hangup = server
+        .proxy
+        .always(is_question, Action::DisconnectBeforeRequest);
+    let lookup = || client.query::<(u32,)>(pipe().get("warm"));
+    assert_eq!(lookup()?, (1,));
+    let hangups = hangup.hits();
+    assert_eq!(lookup()?, (1,));
+    assert_eq!(hangup.hits(), hangups);
     Ok(())
 }
 

@@ -227,6 +227,9 @@ fn prepare(
     if needs_watch && !honors_watch(connection, transaction.keys(), budget)? {
         return Err(Error::ignored_watch(&connection.address()).into());
     }
+    if transaction.is_read() && !transaction.is_conditional() {
+        check_role(connection, budget)?;
+    }
     let has_survey = replicas.needs_survey();
     let needs_multi = transaction.is_conditional() || !transaction.is_single();
     if !needs_multi && !has_survey && connection.has_just_worked() {
@@ -299,11 +302,37 @@ fn look_up(
     budget: Budget,
 ) -> Result<Outcome, Failure> {
     let mut commands = redis::pipe();
-    transaction.commit(commands.add_command(role::question()).cmd("MULTI"));
+    let asks_role = connection.has(Capability::Hello) != Some(false);
+    if asks_role {
+        commands.add_command(role::question());
+    }
+    transaction.commit(commands.cmd("MULTI"));
     let mut results = connection.send_pipeline(&commands, budget)?;
-    role::conclude(Ok(results.remove(0))).map_err(|error| connection.handle_error(error))?;
+    if asks_role {
+        role::conclude(Ok(results.remove(0))).map_err(|error| connection.handle_error(error))?;
+    }
     check_accepted(connection, transaction, &[results.remove(0)])?;
     Ok((interpret_commit(connection, transaction, results)?, None))
+}
+
+/// Asks for the role before the retry of a [lookup](look_up). The question may be why that has
+/// failed, because some proxies hang up on it.
+fn check_role(connection: &mut Connection, budget: Budget) -> Result<(), Failure> {
+    if connection.has(Capability::Hello) == Some(false) {
+        return Ok(());
+    }
+    match connection.probe(&role::question().get_packed_command(), budget) {
+        Ok(Some(reply)) => {
+            role::conclude(Ok(reply)).map_err(|error| connection.handle_error(error))
+        }
+        Ok(None) => {
+            connection.record(Capability::Hello, false);
+            Ok(())
+        }
+        Err(failure) if connection.is_broken() => Err(failure),
+        // An ACL or a proxy has denied the question.
+        Err(_) => Ok(()),
+    }
 }
 
 /// Leaves `connection` fit for the next request or closes it, and seals the `result`.
