@@ -22,6 +22,8 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
+use redis::Value;
+
 pub(crate) use self::replies::Commit;
 use self::replies::{check_accepted, check_conditions, check_multi, interpret_commit};
 pub(super) use self::watch::honors_watch;
@@ -186,9 +188,13 @@ impl Node {
         }
         direct::send_with(connection, &mut request, wait, read);
         let mut replies = request.take_replies()?;
-        if has_probe {
-            // An ACL may deny it, which must not fail a commit.
-            replies.pop();
+        // A full server or a migrating slot refuses the probe, and an inquiry then replaces the
+        // `WAIT`. That would not help against an ACL, which denies the inquiry's probe too.
+        if has_probe
+            && let Some(Value::ServerError(error)) = replies.pop()
+            && error.code() != "NOPERM"
+        {
+            request.acks.take_if(|acks| acks.is_ok());
         }
         if multi == Multi::Unsent {
             check_multi(connection, replies.remove(0))?;
