@@ -51,13 +51,13 @@ fn redact_settings(text: &str) -> String {
         if !names_a_secret(before) {
             continue;
         }
-        let word = redacted.rsplit(char::is_whitespace).next().unwrap_or("");
-        if word.contains("://") && !after.starts_with(QUOTES) {
-            // This is left to `redact_urls`, which needs the whole URL.
-            continue;
-        }
         let after = after.trim_start();
-        let (value, tail) = after.split_at(after.find(char::is_whitespace).unwrap_or(after.len()));
+        let mut value = after.split(char::is_whitespace).next().unwrap_or("");
+        let word = redacted.rsplit(char::is_whitespace).next().unwrap_or("");
+        if word.contains("://") && !value.starts_with(QUOTES) {
+            value = value.trim_end_matches(CLOSING_PUNCTUATION);
+        }
+        let tail = &after[value.len()..];
         let precedes_setting = after.split(';').skip(1).any(|next| next.contains('='));
         let has_semicolons = before.contains(';') || precedes_setting;
         let may_continue = value.contains(QUOTES) || has_semicolons;
@@ -250,6 +250,16 @@ mod tests {
             ("SECRET_KEY=a DB_PASS=b", "SECRET_KEY=… DB_PASS=…"),
             ("Password=a SECRET; Uid=sa", "Password=…"),
             ("pwd=SECRET refused; retry", "pwd=… refused; retry"),
+            ("s3://db;password=SE@CRET x", "s3://db;…"),
+            ("mssql://db;password=a SECRET", "mssql://db;…"),
+            (
+                "(redis://db,password=SECRET): EOF",
+                "(redis://db,password=…): EOF",
+            ),
+            (
+                r#"{"a":"pg://db/app","b":"pwd=SECRET"}"#,
+                r#"{"a":"pg://db/app","b":"pwd=…"}"#,
+            ),
             ("key=orders/7 retries=3", "key=orders/7 retries=3"),
         ]);
     }
@@ -280,7 +290,6 @@ mod tests {
             "registry.npmjs.org/@scope/name",
             "example.com,ops@example.org",
             r#"host:80","user":"a@b"#,
-            "db;password=se@cret",
             "id:123/secret@bucket",
             "se/cret@host",
             "bot:p@ss?word@host",
