@@ -2,7 +2,7 @@
 
 use redis::FromRedisValue;
 
-use crate::backend::{Endpoint, Tls};
+use crate::connection::ConnectionManager;
 use crate::inspect::LockKind;
 use crate::protocol::{
     AcquireReply, Crash, Keys, Ownership, RunReply, Snapshot, validate_namespace,
@@ -48,5 +48,5 @@ pub fn reply(bytes: &[u8]) {
 
 /// Returns the error if `url` is invalid.
 pub fn url(url: &str) -> Option<Error> {
-    Endpoint::parse(url, &Tls::default()).err()
+    ConnectionManager::open(url).err()
 }
