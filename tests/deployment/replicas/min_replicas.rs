@@ -76,8 +76,11 @@ fn unacknowledged_set_is_rolled_back() -> TestResult {
     // After a stall, the acquires time out before their `WAIT` begins.
     let (servers, _client, result) = repeat_if_stalled(ms(500), || {
         let (servers, client) = start();
+        let set = client.multi_mutex(["a", "b", "c"]);
+        // Connecting and loading the script would use up the margin that allows for a stall.
+        set.lock().unwrap().unlock().unwrap();
         servers.replica.pause().unwrap();
-        let result = client.multi_mutex(["a", "b", "c"]).try_lock_for(secs(1));
+        let result = set.try_lock_for(secs(1));
         (servers, client, result)
     });
     assert_fails(result, ErrorKind::Replication);
