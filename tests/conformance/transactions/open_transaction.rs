@@ -39,7 +39,10 @@ fn read(guard: &Guard) -> Result<()> {
 /// Counts the connections that are waiting inside `MULTI`.
 fn open_transactions(server: &ProxiedServer) -> usize {
     let clients: String = server.query("CLIENT LIST");
-    clients.matches(" multi=0 ").count()
+    // Valkey shows `multi=0` after a transaction too.
+    let fields = clients.split_whitespace();
+    let flags = fields.filter_map(|field| field.strip_prefix("flags="));
+    flags.filter(|flags| flags.contains('x')).count()
 }
 
 /// Returns the result of `f`, unless that has been too slow for a write to resume a read.
