@@ -68,10 +68,10 @@ fn count_does_not_use_up_the_time_of_a_short_lease() {
     let redis = ProxiedServer::start();
     load_scripts(&mut redis.connection(), &["mutex/"]);
     redis.proxy.show(Info::Denied);
-    redis.proxy.set_latency(ms(130));
-    let result = repeat_if_stalled(ms(50), || {
+    redis.proxy.set_latency(ms(270));
+    let result = repeat_if_stalled(ms(100), || {
         redis
-            .client_with_ttl(secs(2))
+            .client_with_ttl(secs(4))
             .mutex("job")
             .try_lock()
             .map(drop)
