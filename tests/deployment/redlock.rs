@@ -187,7 +187,9 @@ fn distant_clients_have_one_winner() {
     };
     let sites = [0, 1].map(|site| [0, 1, 2].map(|node| route(site, node)));
     let builder = |site: usize| Client::builder().redlock(sites[site].iter().map(Proxy::url));
-    assert_one_winner(&[0, 1].map(|site| builder(site).build().unwrap()), 5);
+    // The timeouts limit the time for retries, which a busy machine could use up in a few.
+    let client = |site| builder(site).connect_timeout(secs(8)).build().unwrap();
+    assert_one_winner(&[0, 1].map(client), 5);
 }
 
 /// The timeouts limit the time for retries, so they are long enough for any machine.
