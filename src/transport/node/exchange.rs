@@ -54,6 +54,8 @@ impl<R: BorrowMut<Request>> Exchange<R> {
         assert!(!self.has_wait(), "a request must not queue behind a WAIT");
         let mut bytes = Vec::new();
         for mut request in requests {
+            let earlier = self.unanswered.iter().map(|earlier| earlier.borrow());
+            request.borrow_mut().share_source(earlier);
             request.borrow_mut().encode(term, &mut bytes);
             self.unanswered.push_back(request);
         }

@@ -133,6 +133,22 @@ impl Request {
         }
     }
 
+    /// Omits the script from a resend if one of the `earlier` requests on its connection carries it.
+    ///
+    /// A server without the script rejects all requests that were written together. If each of them
+    /// came back with the source, hundreds of renewals could fill a slow link until they time out.
+    pub(super) fn share_source<'a>(&mut self, earlier: impl Iterator<Item = &'a Self>) {
+        if let Some(call) = &mut self.script
+            && call.includes_source
+            && !call.is_blind
+        {
+            let mut calls = earlier.filter_map(|request| request.script.as_ref());
+            call.includes_source = !calls.any(|other| {
+                other.includes_source && call.invocation.has_script_of(&other.invocation)
+            });
+        }
+    }
+
     /// Begins an attempt on a connection of `term`, and appends what to write there to `bytes`.
     pub(super) fn encode(&mut self, term: Term, bytes: &mut Vec<u8>) {
         self.since = Instant::now();
@@ -187,5 +203,42 @@ impl Request {
     /// Returns whether an attempt before the latest may have been applied.
     pub(super) fn earlier_delivery(&self) -> Delivery {
         self.resend.earlier.unwrap_or(Delivery::NotApplied)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::exchange::Exchange;
+    use super::*;
+    use crate::transport::budget::Timeouts;
+
+    static FIRST: &str = "return 'first'";
+    static SECOND: &str = "return 'second'";
+
+    /// Returns a request that the server has rejected with `NOSCRIPT`.
+    fn resend(source: &'static str) -> Request {
+        let timeouts = Timeouts {
+            connect: Duration::from_secs(1),
+            io: Duration::from_secs(1),
+        };
+        let mut request = Request::new(redis::pipe(), timeouts.budget());
+        request.script = Some(ScriptCall {
+            invocation: Invocation::script(source, "hash", &["key"]),
+            is_blind: false,
+            includes_source: true,
+        });
+        request
+    }
+
+    #[test]
+    fn resends_on_one_connection_carry_each_script_once() {
+        let requests = [FIRST, FIRST, SECOND, FIRST, SECOND].map(resend);
+        let bytes = Exchange::new().send(requests, Term::default(), None);
+        let text = String::from_utf8(bytes).unwrap();
+        assert_eq!(text.matches(FIRST).count(), 1);
+        assert_eq!(text.matches(SECOND).count(), 1);
+        assert_eq!(text.matches("EVALSHA").count(), 3);
     }
 }
