@@ -152,7 +152,7 @@ impl ToRedisArgs for Sighting {
 }
 
 impl Busy {
-    /// Returns how long the holder has had the lock, by the server's clock. Redlock does not say.
+    /// Returns how long the lock has been held, by the server's clock, or `None` on Redlock.
     pub(crate) fn held_for(&self) -> Option<Duration> {
         let Some(Occupant::Holder(holder)) = &self.occupant else {
             return None;

@@ -193,8 +193,9 @@ impl Node {
         if has_probe
             && let Some(Value::ServerError(error)) = replies.pop()
             && error.code() != "NOPERM"
+            && matches!(request.acks, Some(Ok(_)))
         {
-            request.acks.take_if(|acks| acks.is_ok());
+            request.acks = None;
         }
         if multi == Multi::Unsent {
             check_multi(connection, replies.remove(0))?;
