@@ -78,6 +78,12 @@ fn serve(server: Server, client: &Client, shutdown: &CancellationToken) -> io::R
                 scope.spawn(move || answer(client, shutdown, request));
             }
         }
+        // Dropping the server would answer late requests with 500, which callers do not repeat.
+        thread::spawn(move || {
+            for request in server.incoming_requests() {
+                respond(request, 503, "shutting down");
+            }
+        });
         Ok(())
     })
 }
@@ -86,8 +92,13 @@ fn answer(client: &Client, shutdown: &CancellationToken, request: Request) {
     let (path, _query) = request.url().split_once('?').unwrap_or((request.url(), ""));
     let path: Vec<_> = path.split('/').filter(|part| !part.is_empty()).collect();
     let (status, body) = route(client, shutdown, request.method().as_str(), &path);
+    respond(request, status, &body);
+}
+
+fn respond(request: Request, status: u16, body: &str) {
+    let response = Response::from_string(format!("{body}\n")).with_status_code(status);
     // If the caller has gone, it will repeat the request.
-    let _ = request.respond(Response::from_string(body + "\n").with_status_code(status));
+    let _ = request.respond(response);
 }
 
 /// Repeats `task` until the shutdown, so that no error removes this host from a duty for good.

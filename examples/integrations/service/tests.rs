@@ -61,8 +61,11 @@ impl Drop for Service {
 
 /// Returns the status and the body, or nothing if the service does not answer.
 fn request(address: &str, line: &str) -> String {
-    let exchange = || {
-        let mut stream = TcpStream::connect(address)?;
+    TcpStream::connect(address).map_or(String::new(), |stream| request_on(stream, line))
+}
+
+fn request_on(mut stream: TcpStream, line: &str) -> String {
+    let exchange = move || {
         stream.set_read_timeout(Some(3 * TIMEOUT))?;
         write!(stream, "{line} HTTP/1.0\r\n\r\n")?;
         io::read_to_string(stream)
@@ -179,6 +182,29 @@ fn transfers_resume_soon_after_a_holder_is_killed() {
 #[ignore = "long level"]
 fn holder_that_hangs_does_not_hold_up_a_shutdown() {
     assert_eq!(interrupt_a_holder(Signal::TERM).code(), Some(1));
+}
+
+#[test]
+fn request_that_arrives_during_a_shutdown_may_be_repeated() {
+    let server = bank();
+    let service = Service::start(&server.proxy.url());
+    let address = service.address.clone();
+    let early_connection = TcpStream::connect(&address).unwrap();
+    // A holder that hangs keeps the process alive after the signal.
+    let hang = server.proxy.always(named("EXEC"), Action::DropReply);
+    thread::spawn(move || request(&address, "POST /transfers/stuck/alice/bob/1"));
+    assert!(hang.wait_hit(TIMEOUT));
+
+    service.signal(Signal::TERM);
+    eventually("the shutdown has begun", || {
+        !request(&service.address, "GET /unknown").starts_with("400")
+    });
+    let response = request_on(early_connection, "POST /transfers/late/alice/bob/1");
+    // On a slow machine, the process has reached its deadline by now.
+    assert!(
+        response == "503 shutting down" || response.is_empty(),
+        "{response}"
+    );
 }
 
 #[test]
