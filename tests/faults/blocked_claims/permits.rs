@@ -67,11 +67,11 @@ fn client_with_more_waiters_than_blocking_connections_still_blocks() -> TestResu
             scope.spawn(|| drop(fixed.acquire().unwrap()));
         }
         eventually("two threads wait", || queued() == 2);
-        let third = spawn_acquire(&client);
-        eventually("three threads wait", || queued() == 3);
-        let entries: Vec<String> = redis.query("HVALS {job}:lh:sem:waiters");
+        let (third, resume) = stop_at_block(&redis.proxy, || spawn_acquire(&client));
+        let waiter_count = direct.semaphore("job", LIMIT).inspect()?.waiter_count;
         held.release()?;
-        assert!(entries.concat().contains("blocks="), "{entries:?}");
+        drop(resume);
+        assert_eq!(waiter_count, 3);
         Ok(join_thread(third)?)
     })
 }
