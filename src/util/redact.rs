@@ -53,6 +53,7 @@ fn redact_settings(text: &str) -> String {
         }
         let after = after.trim_start();
         let mut value = after.split(char::is_whitespace).next().unwrap_or("");
+        let escapes_whitespace = value.ends_with('\\');
         let word = redacted.rsplit(char::is_whitespace).next().unwrap_or("");
         if word.contains("://") && !value.starts_with(QUOTES) {
             value = value.trim_end_matches(CLOSING_PUNCTUATION);
@@ -60,7 +61,9 @@ fn redact_settings(text: &str) -> String {
         let tail = &after[value.len()..];
         let precedes_setting = after.split(';').skip(1).any(|next| next.contains('='));
         let has_semicolons = before.contains(';') || precedes_setting;
-        let may_continue = value.contains(QUOTES) || has_semicolons;
+        let opens_secret = value.strip_suffix('=').is_some_and(names_a_secret);
+        let may_continue =
+            value.contains(QUOTES) || escapes_whitespace || has_semicolons || opens_secret;
         rest = if may_continue { "" } else { tail };
         redacted.push(CUT);
     }
@@ -260,6 +263,10 @@ mod tests {
                 r#"{"a":"pg://db/app","b":"pwd=SECRET"}"#,
                 r#"{"a":"pg://db/app","b":"pwd=…"}"#,
             ),
+            (r"pg://db,password=two\ SECRET", "pg://db,password=…"),
+            ("pg://db?token=a,pwd=' SECRET'", "pg://db?…"),
+            ("token=a,pwd= SECRET", "token=…"),
+            ("(pg://db?token=YQ==): EOF", "(pg://db?…): EOF"),
             ("key=orders/7 retries=3", "key=orders/7 retries=3"),
         ]);
     }
