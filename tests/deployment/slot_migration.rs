@@ -359,3 +359,34 @@ fn redirected_requests_get_a_connection_to_themselves_when_the_pool_is_exhausted
     assert!((0..16).all(|i| nodes_with(&cluster, &format!("{{{tag}}}:{i}")).is_empty()));
     Ok(())
 }
+
+/// With replicas, a query also writes a probe, whose key is missing and so is redirected.
+#[test]
+fn query_waits_for_the_migration_and_is_applied_once() -> TestResult {
+    let cluster = ClusterFixture::start(2, 1);
+    let client = client_with_long_timeouts(cluster.builder());
+    let name = &cluster.name_on("count", 0);
+    let mut increment = redis::pipe();
+    increment.incr(name, 1);
+    assert_eq!(client.query::<(u32,)>(&increment)?, (1,));
+    let source = &cluster.nodes[0];
+    eventually("the first probe has expired", || {
+        source.query::<usize>("DBSIZE") == 1
+    });
+    source.query::<()>("CONFIG RESETSTAT");
+    let slot = Slot {
+        cluster: &cluster,
+        name,
+        moved: Moved::Nothing,
+    };
+    let query = slot.migrate(LockType::Mutex, || {
+        let query = thread::spawn(move || client.query::<(u32,)>(&increment));
+        eventually("the query has been sent", || {
+            let stats: String = source.query("INFO commandstats");
+            stats.contains("cmdstat_multi")
+        });
+        query
+    });
+    assert_eq!(join_thread(query)?, (2,));
+    Ok(())
+}

@@ -51,8 +51,12 @@ use crate::util::counter::Counter;
 /// requests behind it, and a slower replica gets the rest of its time from the prober.
 const OPTIONAL_WAIT: Duration = Duration::from_millis(250);
 
-/// Leaves nothing behind. A full server accepts the writes of a script that has deleted first.
-const PROBE: &str = "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[1], 1, 'PX', 1)";
+/// Returns a write to `key` that gives a `WAIT` something to cover, and leaves nothing behind.
+pub(super) fn probe_write(key: &str) -> redis::Cmd {
+    // A full server accepts the writes of a script that has deleted first.
+    let script = "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[1], 1, 'PX', 1)";
+    redis::cmd("EVAL").arg(script).arg(1).arg(key).take()
+}
 
 /// The replicas of one primary.
 pub(crate) struct Replicas {
@@ -320,7 +324,7 @@ impl Replicas {
         budget: Budget,
     ) -> Result<Acks, Failure> {
         let mut request = Request::new(redis::pipe(), budget);
-        request.commands.cmd("EVAL").arg(PROBE).arg(1).arg(key);
+        request.commands.add_command(probe_write(key));
         let wait = ReplicaWait {
             primacy: self.primacy.clone(),
             warnings: self.warnings.clone(),

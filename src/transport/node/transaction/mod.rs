@@ -22,15 +22,15 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::Value;
-
 pub(crate) use self::replies::Commit;
-use self::replies::{check_accepted, check_conditions, check_multi, interpret_commit};
+use self::replies::{
+    check_accepted, check_conditions, check_multi, interpret_commit, remove_probe,
+};
 pub(super) use self::watch::honors_watch;
 use super::confirmation::{Operation, Reply, Stakes};
 use super::hold::Hold;
 use super::replica_wait::Acks;
-use super::replicas::{Replicas, question};
+use super::replicas::{Replicas, probe_write, question};
 use super::request::Request;
 use super::{Node, direct, overflow, preparation};
 use crate::error::{Delivery, Error, ErrorKind};
@@ -171,7 +171,6 @@ impl Node {
         if multi == Multi::Unsent {
             transaction.prepare(&mut request.commands);
         }
-        transaction.commit(&mut request.commands);
         let wait = self.replicas.wait(scope, term, io);
         // `WAIT` covers only what precedes this socket's last write, and a script may write
         // nothing:
@@ -179,28 +178,24 @@ impl Node {
         // 1. A script commits, but its reply is lost, and no replica has it yet.
         // 2. The caller starts over on another socket, where the script finds its work done.
         //
-        // Without this write, step 2 would confirm work that a failover can still undo. Under a
-        // lock, the acquire of step 2 serves the same purpose.
+        // Without a probe, step 2 would confirm work that a failover can still undo. Under a lock,
+        // the acquire of step 2 serves the same purpose. The probe is part of the transaction, so
+        // a migrating slot or an ACL that refuses its key aborts the commit too.
         let has_probe = wait.is_some() && !transaction.is_conditional();
         if has_probe {
             let key = transaction.keys().probe();
-            request.commands.cmd("SET").arg(key).arg(1).arg("PX").arg(1);
+            request.commands.add_command(probe_write(&key));
         }
+        transaction.commit(&mut request.commands);
         direct::send_with(connection, &mut request, wait, read);
         let mut replies = request.take_replies()?;
-        // A full server or a migrating slot refuses the probe, and an inquiry then replaces the
-        // `WAIT`. That would not help against an ACL, which denies the inquiry's probe too.
-        if has_probe
-            && let Some(Value::ServerError(error)) = replies.pop()
-            && error.code() != "NOPERM"
-            && matches!(request.acks, Some(Ok(_)))
-        {
-            request.acks = None;
-        }
         if multi == Multi::Unsent {
             check_multi(connection, replies.remove(0))?;
         }
-        let commit = interpret_commit(connection, transaction, replies)?;
+        let mut commit = interpret_commit(connection, transaction, replies)?;
+        if has_probe {
+            commit = remove_probe(connection, commit);
+        }
         if !matches!(commit, Commit::Committed(_)) {
             return Ok((commit, None));
         }

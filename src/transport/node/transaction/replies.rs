@@ -71,6 +71,18 @@ pub(super) fn interpret_commit(
     }
 }
 
+/// Removes the result of the probe, which was the first command. If that has failed, the `WAIT`
+/// behind the commit proves nothing.
+pub(super) fn remove_probe(connection: &mut Connection, commit: Commit) -> Commit {
+    let Commit::Committed(mut results) = commit else {
+        return commit;
+    };
+    match connection.check(results.remove(0)) {
+        Ok(_) => Commit::Committed(results),
+        Err(failure) => Commit::Unreplicated(failure.with_delivery(Delivery::MaybeApplied)),
+    }
+}
+
 fn replica_error(result: &Value) -> Option<RedisError> {
     match result {
         Value::ServerError(error) => Some(error.clone().into()).filter(is_from_replica),

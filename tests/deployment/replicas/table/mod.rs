@@ -122,3 +122,44 @@ fn query_that_writes_nothing_waits_for_what_it_has_seen() -> TestResult {
     assert!(shard.successor().exists("done"));
     Ok(())
 }
+
+/// The replica is paused, so nothing may confirm the work that the script finds done.
+#[test]
+#[ignore = "long level"]
+fn query_on_a_full_server_does_not_confirm_what_a_required_replica_lacks() -> TestResult {
+    let shard = Shard::start(Discovery::OneAddress);
+    let builder = shard.builder().min_replicas(1);
+    let client = builder.ttl(TIMEOUT).io_timeout(TIMEOUT).build()?;
+    client.query::<()>(redis::pipe().set("warm", 1))?;
+    shard.successor().server.pause()?;
+    shard.primary.query::<()>("SET done 1");
+    shard.primary.query::<()>("CONFIG SET maxmemory 1");
+    let mut repeat = redis::pipe();
+    let script = "return redis.call('EXISTS', KEYS[1])";
+    repeat.cmd("EVAL").arg(script).arg(1).arg("done");
+    let error = client.query::<(bool,)>(&repeat).unwrap_err();
+    // Some releases queue nothing while they are full.
+    assert!(
+        error.is_indeterminate() || error.to_string().contains("memory"),
+        "{error}"
+    );
+    Ok(())
+}
+
+#[rstest]
+#[case::key("resetkeys ~count")]
+#[case::command("-del")]
+fn query_whose_probe_is_denied_is_not_confirmed(#[case] rule: &str) -> TestResult {
+    let shard = Shard::start(Discovery::OneAddress);
+    let client = client_with_long_timeouts(shard.builder());
+    let increment = || client.query::<(u32,)>(redis::pipe().incr("count", 1));
+    assert_eq!(increment()?, (1,));
+    shard
+        .primary
+        .query::<()>(&format!("ACL SETUSER default {rule}"));
+    // A key is denied before the commit, but a script's command only during it.
+    let error = increment().unwrap_err();
+    let count: u32 = shard.primary.query("GET count");
+    assert_eq!(count, 1 + u32::from(error.is_indeterminate()), "{error}");
+    Ok(())
+}
