@@ -61,7 +61,9 @@ fn redact_settings(text: &str) -> String {
         let tail = &after[value.len()..];
         let precedes_setting = after.split(';').skip(1).any(|next| next.contains('='));
         let has_semicolons = before.contains(';') || precedes_setting;
-        let opens_secret = value.strip_suffix('=').is_some_and(names_a_secret);
+        // The value may end with the name of another secret, as in `token=a,pwd = SECRET`.
+        let precedes_value = value.ends_with('=') || tail.trim_start().starts_with('=');
+        let opens_secret = precedes_value && names_a_secret(value.trim_end_matches('='));
         let may_continue =
             value.contains(QUOTES) || escapes_whitespace || has_semicolons || opens_secret;
         rest = if may_continue { "" } else { tail };
@@ -266,6 +268,7 @@ mod tests {
             (r"pg://db,password=two\ SECRET", "pg://db,password=…"),
             ("pg://db?token=a,pwd=' SECRET'", "pg://db?…"),
             ("token=a,pwd= SECRET", "token=…"),
+            ("token=a,pwd = SECRET", "token=…"),
             ("(pg://db?token=YQ==): EOF", "(pg://db?…): EOF"),
             ("key=orders/7 retries=3", "key=orders/7 retries=3"),
         ]);
