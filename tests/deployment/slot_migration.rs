@@ -370,9 +370,6 @@ fn query_waits_for_the_migration_and_is_applied_once() -> TestResult {
     increment.incr(name, 1);
     assert_eq!(client.query::<(u32,)>(&increment)?, (1,));
     let source = &cluster.nodes[0];
-    eventually("the first probe has expired", || {
-        source.query::<usize>("DBSIZE") == 1
-    });
     source.query::<()>("CONFIG RESETSTAT");
     let slot = Slot {
         cluster: &cluster,

@@ -54,7 +54,8 @@ const OPTIONAL_WAIT: Duration = Duration::from_millis(250);
 /// Returns a write to `key` that gives a `WAIT` something to cover, and leaves nothing behind.
 pub(super) fn probe_write(key: &str) -> redis::Cmd {
     // A full server accepts the writes of a script that has deleted first.
-    let script = "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[1], 1, 'PX', 1)";
+    let script =
+        "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[1], 1) redis.call('DEL', KEYS[1])";
     redis::cmd("EVAL").arg(script).arg(1).arg(key).take()
 }
 

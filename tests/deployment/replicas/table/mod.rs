@@ -163,3 +163,12 @@ fn query_whose_probe_is_denied_is_not_confirmed(#[case] rule: &str) -> TestResul
     assert_eq!(count, 1 + u32::from(error.is_indeterminate()), "{error}");
     Ok(())
 }
+
+#[test]
+fn query_does_not_see_its_own_probe() -> TestResult {
+    let shard = Shard::start(Discovery::OneAddress);
+    let client = shard.builder().build()?;
+    let (keys,): (Vec<String>,) = client.query(redis::pipe().cmd("KEYS").arg("*:lh:*"))?;
+    assert_eq!(keys, [""; 0]);
+    Ok(())
+}
