@@ -16,11 +16,14 @@
 //!
 //! In any state, a cleanup is dropped at the end of the first round after `expires_at`, and its
 //! lease is left to expire. `Client::flush` waits until every cleanup is finished or dropped.
+//!
+//! The thread outlives its client if it has to. A program can drop any number of clients during an
+//! outage, so their retries back off.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -38,6 +41,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a cleanup is retried if the client has no `max_ttl`.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
+/// The longest pause between the retries of a client that has been dropped.
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// Further cleanups are dropped, and their leases expire.
 const MAX_PENDING: usize = 16_384;
 /// The most cleanups in one pipeline, which the server should finish within [`REQUEST_TIMEOUT`].
@@ -74,6 +79,8 @@ pub(crate) struct BackgroundWorker {
     target: Arc<dyn CleanupTarget>,
     timeouts: Timeouts,
     lifetime: Duration,
+    /// When the client was dropped.
+    orphaned_at: OnceLock<Instant>,
     worker: Worker<Pending>,
     unsettled: Arc<Unsettled>,
     /// Includes the cleanups that are in the channel, in a request, or awaiting their repetition.
@@ -112,12 +119,18 @@ impl BackgroundWorker {
             target,
             timeouts,
             lifetime: max_ttl.unwrap_or(DEFAULT_LIFETIME),
+            orphaned_at: OnceLock::new(),
             worker: Worker::new("leasehold-clean"),
             unsettled,
             pending: Counter::default(),
             unanswered: Counter::default(),
             has_retries: AtomicBool::new(false),
         })
+    }
+
+    /// Makes the retries back off from now on, because the client has been dropped.
+    pub(crate) fn back_off(&self) {
+        self.orphaned_at.get_or_init(Instant::now);
     }
 
     pub(crate) fn has_pending(&self) -> bool {
@@ -243,6 +256,10 @@ impl BackgroundWorker {
                         // one goes last, because the fault may be its own, as in a slot that is
                         // being migrated. If it always went first, the others would never be sent.
                         due.push_back(pending);
+                        if let Some(orphaned_at) = self.orphaned_at.get() {
+                            let retry_at = Instant::now() + backoff(orphaned_at.elapsed());
+                            due.iter_mut().for_each(|pending| pending.due = retry_at);
+                        }
                         thread::sleep(retry_delay(&result));
                         break 'round;
                     }
@@ -263,6 +280,13 @@ fn retry_delay(result: &Result<Ownership, Failure>) -> Duration {
         Err(failure) if failure.is_turned_away => RECOVERY_DELAY,
         _ => RETRY_DELAY,
     }
+}
+
+/// Returns the shortest pause between the retries of a client that was dropped `age` ago.
+///
+/// It grows with the outage, so a lock stays unavailable for at most an eighth longer than that.
+fn backoff(age: Duration) -> Duration {
+    (age / 8).min(MAX_BACKOFF)
 }
 
 impl Pending {
@@ -294,5 +318,21 @@ impl Pending {
             unanswered: None,
             ..self
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropped_client_retries_about_a_hundred_times() {
+        let mut age = Duration::ZERO;
+        let mut attempts = 0;
+        while age < DEFAULT_LIFETIME {
+            age += backoff(age).max(RETRY_DELAY);
+            attempts += 1;
+        }
+        assert!((90..=110).contains(&attempts), "{attempts}");
     }
 }

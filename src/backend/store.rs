@@ -81,6 +81,9 @@ pub(crate) trait LockStore: CleanupTarget {
     fn has_pending(&self) -> bool {
         false
     }
+
+    /// Makes the retries of those requests back off, because the client has been dropped.
+    fn back_off(&self) {}
 }
 
 /// One attempt to acquire a lock.

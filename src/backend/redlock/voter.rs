@@ -214,7 +214,7 @@ pub(super) struct Voter {
     /// The threads that wait for the replies to blocked claims.
     blockers: Worker<Box<dyn FnOnce() + Send>>,
     /// Retries cleanups on this node alone.
-    background: Arc<BackgroundWorker>,
+    pub(super) background: Arc<BackgroundWorker>,
     /// The owner IDs that still need a cleanup. They are stored without an attempt number.
     owners: Mutex<HashMap<Owner, OwnerState>>,
     /// When and why the node failed, unless it has replied since. Renewals and blocked claims do
