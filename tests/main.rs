@@ -4,6 +4,9 @@
 //! They share one binary because Cargo runs binaries one after another. Here, the tests that wait
 //! for a lease overlap with those that keep the CPU busy.
 
+// The `ignore` of a template's case can repeat that of its test.
+#![allow(unused_attributes)]
+
 mod chaos;
 mod conformance;
 mod deployment;

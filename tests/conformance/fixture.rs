@@ -180,6 +180,10 @@ impl Env {
         query(&mut self.connection(), command)
     }
 
+    pub(crate) fn flush_scripts(&self) {
+        self.servers.node().flush_scripts();
+    }
+
     pub(crate) fn is_free(&self, name: &str) -> bool {
         self.kind.is_free(self.servers.node(), name)
     }

@@ -34,6 +34,7 @@ fn assert_preserved<T>(env: &Env, key: &str, command: &str, test: impl FnOnce() 
 }
 
 #[apply(all_scripts)]
+#[ignore = "long level"]
 fn foreign_data_is_a_key_conflict(env: Env) -> TestResult {
     let key = env.kind.key("job");
     for command in foreign_data(env.kind) {
@@ -170,6 +171,7 @@ fn workload_step(server: &ProxiedServer, client: &Client, step: u32) -> Result<(
 
 /// See <https://github.com/redis/redis-py/issues/554>.
 #[test]
+#[ignore = "long level"]
 fn standalone_keys_have_a_ttl_at_all_times() {
     let server = ProxiedServer::start();
     let scripts = "acquire renew release rollback force_unlock permits/acquire permits/renew \
@@ -281,6 +283,7 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long level"]
 fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
     let server = ProxiedServer::start();
     let oracle = Server::start_with(["--cluster-enabled", "yes"])?;
@@ -298,7 +301,7 @@ fn keys_of_a_script_call_share_a_cluster_slot() -> TestResult {
         } else {
             String::new()
         };
-        let proxy = Proxy::to(&server.server);
+        let proxy = server.another_proxy();
         let builder = Client::builder().url(proxy.url()).namespace(&namespace);
         if let Err(error) = call_every_script(&builder.pool_size(1).build()?, &name) {
             assert_eq!((error.kind(), proxy.round_trips()), (InvalidName, 0));

@@ -64,7 +64,7 @@ fn waiters_poll_when_channels_are_denied(env: Env) -> TestResult {
 /// <https://github.com/symfony/symfony/issues/59795>.
 #[apply(each_type_and_topology)]
 fn scripts_are_reloaded_after_a_flush(env: Env) -> TestResult {
-    let flush = || env.query::<()>("SCRIPT FLUSH");
+    let flush = || env.flush_scripts();
     flush();
     let guard = env.named("job").with_ttl(SHORT_TTL).lock()?;
     flush();

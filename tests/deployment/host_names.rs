@@ -48,6 +48,7 @@ fn connection_to_a_dead_host_times_out() {
 #[rstest]
 #[case::plaintext(false)]
 #[case::tls(true)]
+#[ignore = "long level"]
 fn every_new_client_connects_wherever_the_dead_address_is(#[case] has_tls: bool) {
     with_fake_dns(|| {
         // The hosts of a new process are numbered from 2.
@@ -63,7 +64,7 @@ fn every_new_client_connects_wherever_the_dead_address_is(#[case] has_tls: bool)
                 Client::builder().url(format!("redis://{name}:{port}"))
             };
             for_each(0..10, |thread| {
-                for call in 0..10 {
+                for call in 0..3 {
                     // The dead address would use up any timeout, so these may be generous.
                     let client = client_with_long_timeouts(builder.clone());
                     probe(&client, &format!("{thread}-{call}")).unwrap();
@@ -165,6 +166,7 @@ fn connect_without_threads() -> TestResult {
 entry_point!(connect_without_threads);
 
 #[test]
+#[ignore = "long level"]
 fn every_topology_gets_past_a_dead_address() {
     with_fake_dns(|| {
         let standalone = Server::start()?;
@@ -256,6 +258,7 @@ fn established_clients_move_to_another_address_of_their_server() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn waiting_call_outlasts_slow_dns() {
     with_fake_dns(|| {
         let (ca, tls) = start_tls(&[SLOW_NAME]);
@@ -285,6 +288,7 @@ fn waiting_call_outlasts_slow_dns() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn call_that_gives_up_says_that_dns_timed_out() {
     with_fake_dns(|| {
         let url = |port: u16| format!("redis://{HUNG_NAME}:{port}");

@@ -40,6 +40,7 @@ fn black_hole(redlock: &RedlockFixture, nodes: Range<usize>, on: bool) {
 }
 
 #[test]
+#[ignore = "long level"]
 fn lock_is_stored_on_all_nodes_and_needs_a_strict_majority() -> TestResult {
     try_each(1..=4, |nodes| {
         let (redlock, other) = start(nodes);
@@ -82,6 +83,7 @@ fn lock_any_does_not_wait_for_a_frozen_node_if_the_others_disagree_about_the_gat
 }
 
 #[test]
+#[ignore = "long level"]
 fn minority_may_be_down_from_the_start() -> TestResult {
     let (redlock, client) = start(5);
     redlock.nodes[0].server.kill()?;
@@ -110,6 +112,7 @@ fn unreachable_majority_is_reported_immediately() -> TestResult {
 
 /// Each node times out just as the client stops waiting for it.
 #[test]
+#[ignore = "long level"]
 fn error_lists_each_node_once() -> TestResult {
     let redlock = RedlockFixture::start(5);
     let client = redlock.builder().io_timeout(ms(30)).build()?;
@@ -168,6 +171,7 @@ fn assert_one_winner(clients: &[Client], rounds: usize) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn simultaneous_attempts_have_one_winner(#[values(false, true)] node_down: bool) {
     let redlock = RedlockFixture::start(3);
     redlock.set_partitioned(2, node_down);
@@ -176,10 +180,11 @@ fn simultaneous_attempts_have_one_winner(#[values(false, true)] node_down: bool)
 
 /// Each client is closest to a different node, so an immediate retry splits the vote again.
 #[test]
+#[ignore = "long level"]
 fn distant_clients_have_one_winner() {
     let redlock = RedlockFixture::start(3);
     let route = |site: usize, node: usize| {
-        let proxy = Proxy::to(&redlock.nodes[node].server);
+        let proxy = redlock.nodes[node].another_proxy();
         let latency = ms(if site == node { 0 } else { 125 });
         proxy.always(|_| true, Action::DelayRequest(latency));
         proxy.black_hole(node == 2);
@@ -194,10 +199,11 @@ fn distant_clients_have_one_winner() {
 
 /// The timeouts limit the time for retries, so they are long enough for any machine.
 #[test]
+#[ignore = "long level"]
 fn clients_that_are_each_close_to_another_node_have_one_winner() {
     let redlock = RedlockFixture::start(3);
     let route = |site: usize, node: usize| {
-        let proxy = Proxy::to(&redlock.nodes[node].server);
+        let proxy = redlock.nodes[node].another_proxy();
         proxy.set_latency(ms(if site == node { 2 } else { 150 }));
         proxy
     };
@@ -230,6 +236,7 @@ fn split_vote_on_distant_nodes_is_reported_as_busy() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn mutual_exclusion_holds_while_nodes_fail() {
     let redlock = RedlockFixture::start(3);
     let builder = || redlock.builder().ttl(ms(500)).io_timeout(ms(200));
@@ -314,6 +321,7 @@ fn fencing_tokens_increase_across_majorities_and_are_per_lock() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn fencing_tokens_increase_despite_malformed_replies() {
     let redlock = RedlockFixture::start(3);
     let mut tokens = Vec::new();

@@ -416,7 +416,7 @@ fn claim_is_resent_without_blocking_if_the_script_is_missing() -> TestResult {
     let holder = hold_job(&redis);
     let (waiter, resume) = stop_at_block(&redis.proxy, || spawn_waiter(&remote_client(&redis)));
     holder.unlock()?;
-    redis.query::<()>("SCRIPT FLUSH");
+    redis.flush_scripts();
     drop(resume);
     join_thread(waiter)?;
     assert_eq!(

@@ -143,7 +143,7 @@ fn interrupted_forget_is_indeterminate() -> TestResult {
 fn rollback_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
     for_each_script_set::<T>(|servers, kind| {
         // Only the acquire script is cached.
-        query::<()>(&mut servers.connection(), "SCRIPT FLUSH");
+        servers.node().flush_scripts();
         let direct = servers.direct_client();
         let _other = kind.of(&direct, "other").lock().unwrap();
         let partitioned = AtomicBool::new(false);
@@ -162,7 +162,7 @@ fn rollback_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
 #[apply(topologies)]
 fn background_release_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
     for_each_script_set::<T>(|servers, kind| {
-        query::<()>(&mut servers.connection(), "SCRIPT FLUSH");
+        servers.node().flush_scripts();
         let guard = impatient_lock(servers, kind).lock().unwrap();
         servers.proxy().once(script(kind, "release"), DropRequest);
         servers.proxy().always(any_request, DropReply);

@@ -45,7 +45,7 @@ fn for_each_reply(test: fn(&Proxy, &Client, Action) -> TestResult) {
         let redis = ProxiedServer::start();
         // The client of a finished case still repeats its rollbacks. If its proxy were dropped, a
         // test in another process could get that port, and would receive them.
-        let proxies: Vec<_> = replies.iter().map(|_| Proxy::to(&redis.server)).collect();
+        let proxies: Vec<_> = replies.iter().map(|_| redis.another_proxy()).collect();
         for_each(0..replies.len(), |i| {
             let proxy = &proxies[i];
             let builder = Client::builder().url(proxy.url()).ttl(LONG_TTL);
@@ -77,6 +77,7 @@ fn acquire_fails_and_is_rolled_back() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn renewal_is_retried() {
     for_each_reply(|proxy, client, reply| {
         proxy.rule(is_renewal, reply, Times::N(2));
@@ -88,6 +89,7 @@ fn renewal_is_retried() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn release_is_reported_as_failed() {
     for_each_reply(|proxy, client, reply| {
         let mutex = client.mutex("job");
@@ -104,6 +106,7 @@ fn release_is_reported_as_failed() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn inspection_fails_without_ending_the_lease() {
     for_each_reply(|proxy, client, reply| {
         let mutex = client.mutex("job");
@@ -117,6 +120,7 @@ fn inspection_fails_without_ending_the_lease() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn waiter_survives_a_failed_subscription() {
     for_each_reply(|proxy, client, reply| {
         let subscribe = proxy.always(named("SUBSCRIBE"), reply);

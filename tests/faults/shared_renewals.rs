@@ -91,7 +91,7 @@ fn renewal_that_is_resent_after_noscript_waits_for_the_replica() -> TestResult {
     let servers = Replicated::start();
     let client = servers.builder().ttl(secs(6)).build()?;
     let guard = client.mutex("job").lock()?;
-    servers.node.query::<()>("SCRIPT FLUSH");
+    servers.node.flush_scripts();
     servers.proxy().reset_counts();
     wait_for_renewals(&client, 1);
     let requests = servers.proxy().commands();

@@ -33,7 +33,7 @@ fn cost(server: &ProxiedServer, call: impl FnOnce()) -> Cost {
     };
     let commands = info.keys().filter_map(|key| key.strip_prefix("cmdstat_"));
     Cost {
-        scripts: calls("evalsha"),
+        scripts: calls("evalsha") + calls("eval"),
         commands: commands.map(calls).sum(),
         bytes: info.get("total_net_output_bytes").unwrap(),
     }

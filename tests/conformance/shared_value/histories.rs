@@ -340,7 +340,7 @@ fn cutting_every_connection_fails_no_update() {
 fn flushed_scripts_fail_no_update() {
     let (servers, mut history) = History::standalone();
     for _ in 0..ROUNDS {
-        history.round(|| servers.query::<()>("SCRIPT FLUSH"), |()| {});
+        history.round(|| servers.flush_scripts(), |()| {});
     }
     history.assert_no_failure();
     assert!(
@@ -601,7 +601,7 @@ entry_point!(append_and_exit);
 fn exit_in_the_middle_of_a_turn_fails_no_update_of_another_process() {
     let (servers, mut history) = History::standalone();
     // On this link, the exit begins while the stores of a turn are in flight.
-    let slow_link = Proxy::to(&servers.server);
+    let slow_link = servers.another_proxy();
     slow_link.set_latency(ms(80));
     let mut exited = BTreeSet::new();
     for _ in 0..3 {

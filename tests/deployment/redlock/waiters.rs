@@ -123,7 +123,7 @@ pub(super) fn assert_nothing_is_left(redlock: &RedlockFixture, client: &Client) 
 /// Returns a second proxy for each node and a builder that uses them, so that one client's
 /// requests can be counted or cut off.
 pub(super) fn private_links(redlock: &RedlockFixture) -> (Vec<Proxy>, ClientBuilder) {
-    let proxies = Vec::from_iter(redlock.nodes.iter().map(|node| Proxy::to(&node.server)));
+    let proxies = Vec::from_iter(redlock.nodes.iter().map(ProxiedServer::another_proxy));
     let builder = Client::builder().redlock(proxies.iter().map(Proxy::url));
     (proxies, builder)
 }

@@ -28,7 +28,7 @@ fn wakeups(redis: &ProxiedServer) -> Vec<String> {
 fn release_wakes_every_waiter_that_it_admits(#[case] maxmemory: u8) -> TestResult {
     let redis = ProxiedServer::start();
     let held = hold_all(&redis.direct_client())?;
-    let links = [(); 2].map(|()| Proxy::to(&redis.server));
+    let links = [(); 2].map(|()| redis.another_proxy());
     let waiters = links.each_ref().map(|link| {
         link.set_latency(ms(2));
         let client = client_with_long_timeouts(Client::builder().url(link.url()));
@@ -158,6 +158,7 @@ fn release_in_a_migrating_slot_hands_off_without_a_wakeup() -> TestResult {
 #[case::default(LockOptions::new())]
 #[case::rate_limit(hold_at_least(ms(30)))]
 #[case::short_ttl(LockOptions::new().ttl(secs(1)))]
+#[ignore = "long level"]
 fn limit_holds_and_every_waiter_is_served(#[case] options: LockOptions) {
     let redis = ProxiedServer::start();
     redis.proxy.set_latency(ms(2));

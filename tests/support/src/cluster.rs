@@ -11,7 +11,12 @@ pub const BUS_PORT_OFFSET: u16 = 10_000;
 pub fn assign_slots(node: &mut Connection, port: u16, slots: Range<u16>) {
     query::<()>(node, "CONFIG SET cluster-announce-ip 127.0.0.1");
     query::<()>(node, &format!("CONFIG SET cluster-announce-port {port}"));
-    if !slots.is_empty() {
+    if slots.is_empty() {
+        return;
+    }
+    // Redis 6 lacks this command, and naming each slot costs more than starting the node.
+    let add_range = format!("CLUSTER ADDSLOTSRANGE {} {}", slots.start, slots.end - 1);
+    if try_query::<()>(node, &add_range).is_err() {
         let mut add = redis::cmd("CLUSTER");
         add.arg("ADDSLOTS").arg(slots.collect::<Vec<_>>());
         add.exec(node).unwrap();

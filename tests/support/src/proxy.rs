@@ -95,6 +95,16 @@ impl Proxy {
         self.rule(matches, action, Times::Always)
     }
 
+    /// Makes the server seem to have exactly these `scripts` in its cache, besides those that it
+    /// has run. Really loading them all would double the cost of a server.
+    ///
+    /// Until such a script has run, the server gets an `EVAL` in place of each `EVALSHA`. The rules
+    /// and the log see the original request.
+    pub(crate) fn load_on_first_use(&self, scripts: impl IntoIterator<Item = &'static str>) {
+        let scripts = scripts.into_iter().collect();
+        self.shared.update(|state| state.unloaded = scripts);
+    }
+
     /// Accepts `WATCH` without forwarding it, like a proxy that shares its connections.
     pub fn ignore_watch(&self) -> RuleHandle {
         self.always(|request| request.name() == "WATCH", Action::Ignore)

@@ -74,16 +74,16 @@ impl Request {
     }
 }
 
+/// Returns the names of the scripts with these prefixes.
+pub(crate) fn scripts_in(prefixes: &[&str]) -> impl Iterator<Item = &'static str> {
+    script_names().filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)))
+}
+
 /// Preloads the scripts with these prefixes, so that their first call takes one round trip.
 pub fn load_scripts(connection: &mut Connection, prefixes: &[&str]) {
     let mut load = redis::pipe();
-    for script in lua::ALL {
-        if prefixes
-            .iter()
-            .any(|prefix| script.name.starts_with(prefix))
-        {
-            load.cmd("SCRIPT").arg("LOAD").arg(script.source).ignore();
-        }
+    for source in scripts_in(prefixes).map(script_source) {
+        load.cmd("SCRIPT").arg("LOAD").arg(source).ignore();
     }
     load.exec(connection).expect("failed to load the scripts");
 }

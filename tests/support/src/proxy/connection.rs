@@ -9,10 +9,11 @@ use std::{mem, thread};
 
 use parking_lot::Mutex;
 
-use super::replies::{ReplyAction, ReplyTracker};
+use super::replies::{PendingReply, ReplyAction, ReplyTracker};
 use super::resp;
 use super::rules::{Action, Request, Rule};
 use super::shared::Shared;
+use crate::script_source;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -303,8 +304,20 @@ impl RequestForwarder<'_> {
         } else {
             action
         };
-        self.conn.replies.lock().push(request, action, rule);
-        self.write_buffer.extend_from_slice(raw);
+        let script = self.shared.script_to_load(request).filter(|_| raw != PING);
+        let reply = PendingReply {
+            action,
+            rule,
+            script,
+        };
+        self.conn.replies.lock().push(request, reply);
+        if let Some(script) = script {
+            let mut eval = redis::cmd("EVAL");
+            eval.arg(script_source(script)).arg(&request.args[2..]);
+            eval.write_packed_command(&mut self.write_buffer);
+        } else {
+            self.write_buffer.extend_from_slice(raw);
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -361,6 +374,13 @@ impl ReplyForwarder<'_> {
         let Some(reply) = self.conn.replies.lock().match_reply(frame) else {
             return self.send(frame);
         };
+        // A script that the server has rejected or only queued is not in its cache.
+        if let Some(script) = reply.script
+            && !frame.starts_with(b"-")
+            && !frame.starts_with(b"+QUEUED")
+        {
+            self.shared.update(|state| state.unloaded.remove(script));
+        }
         if matches!(reply.action, ReplyAction::Drop) {
             self.conn.suppress_replies.store(true, Ordering::SeqCst);
         }

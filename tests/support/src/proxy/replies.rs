@@ -30,6 +30,8 @@ pub(super) struct PendingReply {
     pub(super) action: ReplyAction,
     /// The rule to credit with a hit.
     pub(super) rule: Option<Arc<Rule>>,
+    /// The script that the request loads.
+    pub(super) script: Option<&'static str>,
 }
 
 #[derive(Debug, Default)]
@@ -39,9 +41,9 @@ pub(super) struct ReplyTracker {
 }
 
 impl ReplyTracker {
-    pub(super) fn push(&mut self, request: &Request, action: ReplyAction, rule: Option<Arc<Rule>>) {
+    pub(super) fn push(&mut self, request: &Request, reply: PendingReply) {
         self.is_subscriber |= request.name() == "SUBSCRIBE";
-        self.pending.push_back(PendingReply { action, rule });
+        self.pending.push_back(reply);
     }
 
     pub(super) fn is_empty(&self) -> bool {

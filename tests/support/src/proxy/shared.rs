@@ -34,6 +34,8 @@ pub(super) struct State {
     /// Connection threads to join on drop.
     pub(super) threads: Vec<JoinHandle<()>>,
     pub(super) rules: Vec<Arc<Rule>>,
+    /// The scripts that clients must find loaded, although the server has not run them yet.
+    pub(super) unloaded: HashSet<&'static str>,
     pub(super) stats: Stats,
 }
 
@@ -104,6 +106,12 @@ impl Shared {
         // Matchers are arbitrary test code, so they must run without the lock.
         let rules = self.read(|state| state.rules.clone());
         rules.into_iter().find(|rule| rule.try_claim(request))
+    }
+
+    /// Returns the script that has to be loaded for `request`, if there is one.
+    pub(super) fn script_to_load(&self, request: &Request) -> Option<&'static str> {
+        let script = request.script()?;
+        self.read(|state| state.unloaded.get(script).copied())
     }
 
     pub(super) fn count_connections(&self, filter: fn(&Connection) -> bool) -> usize {
