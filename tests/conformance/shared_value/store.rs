@@ -1,6 +1,7 @@
 //! The script that writes a value and releases its lock applies each change once, and says so.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Once, OnceLock};
 
 use super::*;
 
@@ -33,8 +34,15 @@ fn increment_with_late_retry(servers: &Standalone, clients: usize, count: u32) -
         let rival = client_with_long_timeouts(Client::builder().url(&url)).shared_value(NAME);
         (0..count).all(|_| increment(&rival).is_ok())
     };
-    let overtake =
-        move |request: &Request| is_store(request) && lost.hits() == 1 && (0..clients).all(&write);
+    // A rule is used up only once its matcher has returned. If the resend times out before that,
+    // the next one runs the matcher too, and must wait for the same writes instead of adding more.
+    let has_written = OnceLock::new();
+    let overtake = move |request: &Request| {
+        if !is_store(request) || lost.hits() == 0 {
+            return false;
+        }
+        *has_written.get_or_init(|| (0..clients).all(&write))
+    };
     servers.proxy.once(overtake, Action::DelayReply(ms(0)));
     increment(&value(servers))
 }
@@ -307,13 +315,18 @@ fn thread_that_queues_during_a_releasing_store_is_not_handed_the_lock() -> TestR
     let value = client.shared_value::<u32>(NAME);
     let owner = || servers.query::<String>(&format!("GET {LOCK_KEY}"));
     let (on_store, store_is_sent) = crossbeam_channel::bounded(1);
+    let first_store = Once::new();
     let once_queued = move |request: &Request| {
-        if is_store(request) && on_store.try_send(()).is_ok() {
+        if !is_store(request) {
+            return false;
+        }
+        first_store.call_once(|| {
+            on_store.send(()).unwrap();
             eventually("a thread queues", || {
                 leasehold::testing::queued(&client) == 1
             });
-        }
-        is_store(request)
+        });
+        true
     };
     // The script says that it has written the value, but has failed to release the lock.
     let unreleased = reply_with("*3\r\n+stored\r\n:1\r\n:0");
