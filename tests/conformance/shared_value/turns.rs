@@ -205,14 +205,6 @@ fn assert_fails(update: Update, kind: ErrorKind) {
     assert!(!error.is_indeterminate(), "{error:?}");
 }
 
-/// Asserts that `thread` is blocked. No event shows that, so this gives it some time to return. On
-/// a slow machine, the assertion can only miss a bug.
-#[track_caller]
-fn assert_blocked<R>(thread: &JoinHandle<R>) {
-    thread::sleep(ms(100));
-    assert!(!thread.is_finished(), "the call has returned too early");
-}
-
 #[apply(deployments)]
 fn next_closure_runs_before_the_first_store_has_its_reply(servers: impl Topology) {
     let fixture = Fixture::on(servers);
@@ -256,23 +248,30 @@ fn turn_makes_one_acquire_and_one_store_for_each_thread(servers: impl Topology) 
     fixture.assert_ends_with("h");
 }
 
+/// The first store is applied, but has no result while its retries are rejected. A withheld reply
+/// would prove nothing, because it also holds up the second update's replies on that connection.
 #[rstest]
 #[case::write(Write("b"), "b")]
 #[case::unchanged(Read, "a")]
 #[case::closure_error(Fail, "a")]
 fn no_result_is_returned_before_that_of_the_predecessor(#[case] step: Step, #[case] last: &str) {
     let fixture = Fixture::start();
-    let reply = fixture.proxy().once(store_of("a"), Action::WithholdReply);
+    let proxy = fixture.proxy();
+    let lost = proxy.once(store_of("a"), Action::DisconnectBeforeReply);
+    let outage = proxy.always(store_of("a"), Action::Reject);
     let first = fixture.begin(Write("a"));
     let second = fixture.queue_paused(step);
 
     let first = first.resume();
-    assert!(reply.wait_hit(TIMEOUT));
+    assert!(outage.wait_hit(TIMEOUT));
+    assert_eq!(lost.hits(), 1);
     let second = second.resume();
     fixture.wait_until_stored(last);
-    assert_blocked(&second);
+    // The second update needs at most one more round trip, and these retries span two.
+    assert!(outage.wait_hits(outage.hits() + 3, TIMEOUT));
+    assert!(!second.is_finished(), "the call has returned too early");
 
-    reply.remove();
+    outage.remove();
     assert_saw(first, INITIAL);
     assert_saw(second, "a");
     fixture.assert_ends_with(last);
@@ -357,9 +356,8 @@ fn next_turn_does_not_replace_a_receipt_that_is_still_needed(
 ) -> TestResult {
     let fixture = Fixture::start();
     let [first, second] = lose_first_reply(&fixture);
-    let value = fixture.value.clone();
-    let next_turn = thread::spawn(move || write(&value));
-    assert_blocked(&next_turn);
+    // The lock is free on the server, so only the previous turn can make this thread queue.
+    let next_turn = fixture.enqueue(|value| thread::spawn(move || write(&value)));
     assert_eq!(fixture.stored().unwrap(), "b");
 
     fixture.proxy().disconnect_all();
