@@ -215,7 +215,7 @@ fn call_does_not_rely_on_a_refresh_that_began_before_it() -> TestResult {
     };
     let builder = Client::builder().cluster([old.proxy.url()]);
     let client = client_with_long_timeouts(builder.address_mapping(hold));
-    let list = |client: Client| thread::spawn(move || client.list("*"));
+    let list = |client: Client| Caller::spawn(move || client.list("*"));
     let first = list(client.clone());
     has_reached.recv_timeout(TIMEOUT)?;
 
@@ -223,11 +223,11 @@ fn call_does_not_rely_on_a_refresh_that_began_before_it() -> TestResult {
     announce(old, new);
     announce(new, new);
     let second = list(client);
-    // Nothing shows that the call has joined the refresh. If it is late, the result is the same.
-    thread::sleep(ms(200));
+    // The first thing that the call waits for is the running refresh.
+    second.wait_until_blocked();
     drop(resume);
-    join_thread(first)?;
-    assert_eq!(join_thread(second)?.len(), 1);
+    join_thread(first.thread)?;
+    assert_eq!(join_thread(second.thread)?.len(), 1);
     Ok(())
 }
 

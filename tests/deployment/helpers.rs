@@ -1,6 +1,8 @@
 //! Assertions and steps shared by this suite.
 
 use std::fmt::{Debug, Display};
+use std::fs;
+use std::path::PathBuf;
 use std::thread::JoinHandle;
 
 use leasehold::{Error, Result};
@@ -95,6 +97,40 @@ pub(crate) fn renew_and_hand_off(builder: ClientBuilder) -> TestResult {
     wait_for_renewals(&holder, 1);
     assert_handoff(guard, waiter)?;
     Ok(())
+}
+
+/// A thread whose call is going to wait inside the client, where no request shows it.
+pub(crate) struct Caller<T> {
+    pub(crate) thread: JoinHandle<T>,
+    /// The file in which Linux reports the thread's state.
+    stat: Option<PathBuf>,
+}
+
+impl<T: Send + 'static> Caller<T> {
+    pub(crate) fn spawn(call: impl FnOnce() -> T + Send + 'static) -> Self {
+        let (sender, receiver) = crossbeam_channel::bounded(1);
+        let thread = thread::spawn(move || {
+            let stat = fs::canonicalize("/proc/thread-self/stat").ok();
+            sender.send(stat).unwrap();
+            call()
+        });
+        let stat = receiver.recv_timeout(TIMEOUT).unwrap();
+        Self { thread, stat }
+    }
+
+    /// Waits until the call blocks or ends. Without `/proc`, this returns at once, so a test must
+    /// also pass if the call is late.
+    #[track_caller]
+    pub(crate) fn wait_until_blocked(&self) {
+        let Some(path) = &self.stat else {
+            return;
+        };
+        eventually("the call blocks", || {
+            // The state follows the thread's name, which is in parentheses.
+            let is_asleep = fs::read_to_string(path).is_ok_and(|stat| stat.contains(") S "));
+            is_asleep || self.thread.is_finished()
+        });
+    }
 }
 
 /// Like [`for_each`], for cases that use `?`.

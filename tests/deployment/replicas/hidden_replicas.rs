@@ -179,8 +179,12 @@ fn new_connection_vouches_for_no_earlier_write(#[case] counts_first: bool) -> Te
             })
         });
         assert!(store.wait_hit(TIMEOUT));
-        // The demotion would fail the brief `WAIT` behind the write.
-        thread::sleep(ms(500));
+        // The demotion would fail the brief `WAIT` behind the write. The server has read both at
+        // once, so that `WAIT` has begun by now.
+        eventually("the WAIT times out", || {
+            let info: redis::InfoDict = shard.primary.query("INFO clients");
+            info.get::<u32>("blocked_clients") == Some(0)
+        });
         // A connection that has worked, and then breaks, makes the client replace all of them.
         client.ping().unwrap();
         shard.fail_over();

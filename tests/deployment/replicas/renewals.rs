@@ -10,6 +10,7 @@ use super::fixtures::failover::{Failover, Kind, PROBE, Servers};
 use super::fixtures::proxied_primary::ProxiedPrimary;
 use super::fixtures::shard::LONG_TTL;
 use super::fixtures::traffic::TAG;
+use crate::deployment::helpers::Caller;
 
 /// The address mapping stands in for a failover, because it changes the primary's address too.
 #[test]
@@ -121,9 +122,13 @@ fn renewals_that_queue_behind_a_dial_leave_a_replaced_cluster_node() {
         let began_at = Instant::now();
         let dialing = spawn_extend(&first);
         assert!(dial.wait_hit(TIMEOUT));
-        let queued = spawn_extend(&second);
-        // Gives the second renewal time to be submitted.
-        thread::sleep(ms(500));
+        let lease = second.lease().clone();
+        let queued = Caller::spawn(move || lease.extend(LONG_TTL));
+        // The call may wait for a slot map before it submits its renewal. Listing outlasts any
+        // refresh that is already running, so the call's next wait is behind the dial.
+        queued.wait_until_blocked();
+        client.list("none").unwrap();
+        queued.wait_until_blocked();
         failover
             .new_primary()
             .query::<()>("CLUSTER FAILOVER TAKEOVER");
@@ -133,7 +138,7 @@ fn renewals_that_queue_behind_a_dial_leave_a_replaced_cluster_node() {
         }
 
         join_thread(dialing).unwrap();
-        join_thread(queued).unwrap();
+        join_thread(queued.thread).unwrap();
         Some(failover.old_proxy.count(is_renewal))
     });
     assert_eq!(renewals, 0, "the old primary was dialed again");
