@@ -118,6 +118,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long level"]
     fn table_agrees_with_the_server() -> Result<(), Box<dyn std::error::Error>> {
         let server = Server::start()?;
         let mut server = redis::Client::open(server.url())?.get_connection()?;

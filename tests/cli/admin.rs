@@ -98,6 +98,7 @@ fn show_lists_holders_and_waiters_in_order(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn show_and_list_say_that_a_renewal_is_overdue(
     cli: Cli,
     #[values(("run", "job"), ("once", "{job}:lh:job"))] holder: (&str, &str),
@@ -127,7 +128,9 @@ fn foreign_lock_is_described_before_it_is_revoked(cli: Cli) {
 
 #[rstest]
 #[case::no_ttl("SET app:job data", "app:job", "mutex")]
+#[ignore = "long level"]
 #[case::not_a_string("HSET app:job a b", "app:job", "mutex")]
+#[ignore = "long level"]
 #[case::other_kind("SET {app:job}:lh:rw data", "{app:job}:lh:rw", "rw-lock")]
 fn advice_for_a_key_that_unlock_cannot_delete_works(
     mut cli: Cli,
@@ -248,6 +251,7 @@ fn unlock_requires_confirmation_and_names_the_holder(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn unlock_frees_a_lock_that_has_lost_its_ttl(cli: Cli) {
     let _holder = cli.hold("run --ttl 1h");
     cli.redis("PERSIST job");
@@ -268,6 +272,7 @@ fn unlock_revokes_only_the_given_kind(cli: Cli) -> TestResult {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn each_run_has_its_own_limit_and_the_latest_is_shown(cli: Cli) {
     let _old = cli.hold("run --permits 1");
     cli.run("run -n --permits 3 job -- true")
@@ -319,6 +324,7 @@ fn end_quarantine_lets_a_new_server_grant_locks(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn redlock_grants_exclusive_locks_after_end_quarantine(mut cli: Cli) {
     let nodes = [(); 3].map(|()| Server::start().unwrap());
     let urls = nodes.each_ref().map(Server::url);
@@ -366,6 +372,7 @@ fn default_ttl_follows_a_lower_maximum(mut cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn stored_label_and_server_error_are_escaped(cli: Cli) -> TestResult {
     let _guard = cli.mutex().with_ttl(secs(600)).lock()?;
     let holder: String = cli.server.query("HGET {job}:lh holder");

@@ -153,6 +153,7 @@ fn healthy_fleet_is_silent() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn job_that_always_fails_alerts_once_even_while_it_runs_again() {
     let Some(mut fleet) = Fleet::start() else {
         return;
@@ -168,6 +169,7 @@ fn job_that_always_fails_alerts_once_even_while_it_runs_again() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn stale_file_alerts_for_its_host() {
     let Some(mut fleet) = Fleet::start() else {
         return;
@@ -178,6 +180,7 @@ fn stale_file_alerts_for_its_host() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn unreachable_server_makes_the_files_stale_but_no_job_vanish() {
     let Some(mut fleet) = Fleet::start() else {
         return;
@@ -191,6 +194,7 @@ fn unreachable_server_makes_the_files_stale_but_no_job_vanish() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn missing_files_alert_but_no_job_vanishes() {
     let Some(mut fleet) = Fleet::start() else {
         return;
@@ -201,6 +205,7 @@ fn missing_files_alert_but_no_job_vanishes() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn job_that_vanished_among_others_alerts_until_it_runs_again() {
     let Some(mut fleet) = Fleet::start() else {
         return;
@@ -217,6 +222,7 @@ fn job_that_vanished_among_others_alerts_until_it_runs_again() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn retired_job_has_not_vanished() {
     let Some(mut fleet) = Fleet::start() else {
         return;
@@ -231,6 +237,7 @@ fn retired_job_has_not_vanished() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn batch_item_that_succeeds_on_a_retry_has_not_vanished() {
     let Some(mut fleet) = Fleet::start() else {
         return;

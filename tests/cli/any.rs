@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use crate::prelude::*;
 
 #[rstest]
+#[ignore = "long level"]
 fn ten_commands_share_three_gpus_and_each_runs_once(cli: Cli) {
     // `mkdir` fails if another command is using the GPU.
     let script = "mkdir $LEASEHOLD_NAME || exit 9; echo $LEASEHOLD_NAME; sleep 0.2; \
@@ -22,6 +23,7 @@ fn ten_commands_share_three_gpus_and_each_runs_once(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn busy_locks_are_skipped_and_the_usual_waiting_rules_apply(cli: Cli) -> TestResult {
     let _a = cli.client.mutex("a").lock()?;
     assert_eq!(
@@ -48,6 +50,7 @@ fn busy_locks_are_skipped_and_the_usual_waiting_rules_apply(cli: Cli) -> TestRes
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn chosen_lock_excludes_readers_and_its_loss_stops_the_command(cli: Cli) -> TestResult {
     let _a = cli.client.mutex("a").lock()?;
     let mut run = cli.spawn("run --ttl 15 --any a,job -c 'echo up; read line'");
@@ -59,6 +62,7 @@ fn chosen_lock_excludes_readers_and_its_loss_stops_the_command(cli: Cli) -> Test
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn name_with_readers_counts_as_busy(cli: Cli) -> TestResult {
     let print = "-c 'echo $LEASEHOLD_NAME'";
     assert_eq!(
@@ -106,6 +110,7 @@ fn first_name_is_not_preferred(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn list_and_show_name_the_runs_that_wait_for_a_set(cli: Cli) -> TestResult {
     let guard = cli.client.multi_mutex(["a", "b"]).lock()?;
     let run = |label| cli.spawn(&format!("--label {label} run --any b,a -- true"));

@@ -31,13 +31,21 @@ fn require(cli: &Cli, program: &str) -> bool {
 /// In each script, `lock NAME COMMAND` stands for a nested call of the program under test.
 #[rstest]
 #[case::ampersand("./work &", true, 0)]
+#[ignore = "long level"]
 #[case::orphan("(./work &)", true, 0)]
+#[ignore = "long level"]
 #[case::setsid("exec setsid --fork ./work", true, 0)]
+#[ignore = "long level"]
 #[case::nohup("nohup ./work &", true, 0)]
+#[ignore = "long level"]
 #[case::process_substitution("echo data | tee >(./work) >/dev/null", true, 0)]
+#[ignore = "long level"]
 #[case::exit_before_wait("set -e; ./work & (exit 3); wait", true, 3)]
+#[ignore = "long level"]
 #[case::daemon_that_closes_its_descriptors("./daemon &", false, 0)]
+#[ignore = "long level"]
 #[case::nested("lock inner ./work &", true, 0)]
+#[ignore = "long level"]
 #[case::nested_close("lock --close inner sh -c './work &'", true, 0)]
 fn lock_is_held_for_as_long_as_under_flock(
     #[from(scripts)] cli: Cli,
@@ -179,8 +187,11 @@ const CREDENTIAL_CACHE: &str = r"printf 'url=https://example.com\nusername=a\npa
     git credential-cache --timeout 60 --socket $PWD/cache/socket store";
 
 #[rstest]
+#[ignore = "long level"]
 #[case::watchdog("sleep", "sleep 60 &")]
+#[ignore = "long level"]
 #[case::ssh_agent("ssh-agent", "ssh-agent -a agent >/dev/null")]
+#[ignore = "long level"]
 #[case::credential_cache("git", CREDENTIAL_CACHE)]
 #[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
 fn successful_command_is_not_repeated_because_of_its_leftovers(
@@ -211,6 +222,7 @@ fn successful_command_is_not_repeated_because_of_its_leftovers(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn stopped_leftovers_end_the_retries_of_one_attempt_and_one_occurrence(mut cli: Cli) {
     let stop_leftovers = |cli: &Cli, once: &str| {
         let mut run = cli.spawn(&format!("{once} job -c 'sleep 60 &'"));
@@ -231,6 +243,7 @@ fn stopped_leftovers_end_the_retries_of_one_attempt_and_one_occurrence(mut cli: 
 
 /// A call that was waiting does not repeat the work, as it would not after a success.
 #[rstest]
+#[ignore = "long level"]
 fn stopped_leftovers_end_the_retries_for_as_long_as_a_success_is_kept(cli: Cli) {
     let once = "once --keep 50ms job";
     let mut run = cli.spawn(&format!("{once} -c 'sleep 60 &'"));

@@ -3,6 +3,7 @@
 use crate::prelude::*;
 
 #[rstest]
+#[ignore = "long level"]
 fn monitoring_does_not_report_one_shard_as_the_whole(mut cli: Cli) -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     let client = client_with_long_timeouts(cluster.builder());
@@ -46,6 +47,7 @@ fn monitoring_names_a_slot_migration(cli: Cli) -> TestResult {
 #[rstest]
 #[case::standalone(Standalone::start(), "", "LEASEHOLD_URL")]
 #[case::cluster(Cluster::start(), "+cluster +asking", "LEASEHOLD_CLUSTER")]
+#[ignore = "long level"]
 fn namespace_is_a_literal_prefix_that_the_documented_acl_covers(
     mut cli: Cli,
     #[case] servers: impl Topology,

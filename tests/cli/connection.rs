@@ -6,6 +6,7 @@ use crate::prelude::*;
 
 #[rstest]
 #[case::during_auth("--connect-timeout", "//job:secret@")]
+#[ignore = "long level"]
 #[case::during_request("--io-timeout", "//")]
 fn timeout_flag_outlasts_a_stall(mut cli: Cli, #[case] flag: &str, #[case] prefix: &str) {
     cli.redis("ACL SETUSER job on >secret ~* +@all");
@@ -29,6 +30,7 @@ fn label_flag_overrides_its_variable(mut cli: Cli, #[case] args: &str, #[case] l
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn min_replicas_is_enforced(mut cli: Cli) {
     cli.fails("run -n --min-replicas 1 job -- true", 69, "replicas");
     cli.set("LEASEHOLD_MIN_REPLICAS", "1");
@@ -37,6 +39,7 @@ fn min_replicas_is_enforced(mut cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn server_that_may_evict_needs_the_flag_or_the_variable(mut cli: Cli) {
     cli.redis("CONFIG SET maxmemory 100mb");
     cli.redis("CONFIG SET maxmemory-policy volatile-lru");
@@ -99,6 +102,7 @@ fn inapplicable_variable_is_explained(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn help_names_variables_without_their_values(cli: Cli) {
     let names = "URL USER PASSWORD_FILE CACERT CERT KEY INSECURE MAP_ADDRESS CONNECT_TIMEOUT \
                  IO_TIMEOUT LABEL NAMESPACE MIN_REPLICAS RESTART_QUARANTINE MAX_TTL";
@@ -134,6 +138,7 @@ fn with_password_file() -> Cli {
 #[rstest]
 #[ignore = "long level"]
 #[case::with_forced_reconnects(10, true)]
+#[ignore = "long level"]
 #[case::with_a_stale_file(4, false)]
 fn job_survives_password_rotation(#[case] rotations: u32, #[case] reconnect: bool) {
     let cli = with_password_file();
@@ -157,6 +162,7 @@ fn job_survives_password_rotation(#[case] rotations: u32, #[case] reconnect: boo
 }
 
 #[test]
+#[ignore = "long level"]
 fn rejected_password_is_reported_on_renewal_and_on_acquire() {
     let cli = with_password_file();
     let mut run = cli.hold("run --ttl 6");
@@ -188,6 +194,7 @@ fn assert_rejected(cli: &Cli, flags: &str, code: i32, text: &str) {
 
 /// See <https://github.com/envoyproxy/ratelimit/issues/328>.
 #[test]
+#[ignore = "long level"]
 fn client_certificate_comes_from_flags_or_variables() {
     let (mut cli, ca) = with_certificates();
     let server = TlsServer::start(&ca, &ca.sign(&["localhost"], false), true);
@@ -217,6 +224,7 @@ fn password_hint_does_not_suggest_plaintext() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn ca_certificate_on_the_server_requires_insecure() {
     let (mut cli, ca) = with_certificates();
     let server = TlsServer::start(&ca, &ca.self_signed(), false);
@@ -255,6 +263,7 @@ fn certificate_from_the_command_in_the_deployment_guide_is_accepted() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn announced_ip_is_verified_against_the_mapped_host() {
     if skip_before((7, 0), "announcing another port at run time") {
         return;
@@ -279,8 +288,11 @@ fn announced_ip_is_verified_against_the_mapped_host() {
 
 #[rstest]
 #[case("--password-file", "", "/dev/stdin")]
+#[ignore = "long level"]
 #[case("--cacert", "", "corrupt")]
+#[ignore = "long level"]
 #[case("--cert", "--key client.key", "corrupt")]
+#[ignore = "long level"]
 #[case("--key", "--cert client.crt", "ca.key")]
 fn invalid_file_is_reported_by_name(#[case] flag: &str, #[case] rest: &str, #[case] invalid: &str) {
     let (cli, _) = with_certificates();
@@ -296,6 +308,7 @@ fn invalid_file_is_reported_by_name(#[case] flag: &str, #[case] rest: &str, #[ca
 
 #[test]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[ignore = "long level"]
 fn slow_dns_is_waited_for_or_named_as_the_cause() {
     let (mut cli, ca) = with_certificates();
     let tls = TlsServer::start(&ca, &ca.sign(&[SLOW_NAME], false), false);

@@ -50,6 +50,7 @@ fn processes_that_lock_in_opposite_order_are_reported(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn queue_of_threads_that_share_a_name_is_not_a_deadlock(cli: Cli, #[values(1, 3)] waiters: u64) {
     let done = CancellationToken::new();
     for _ in 0..=waiters {

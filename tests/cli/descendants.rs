@@ -69,7 +69,9 @@ fn enqueue_successor(cli: &Cli, subcommand: &str) -> Process {
 
 /// Work that honors SIGTERM must not need SIGKILL.
 #[rstest]
+#[ignore = "long level"]
 #[case::graceful("--kill-after 1h", "")]
+#[ignore = "long level"]
 #[case::stubborn("--kill-after 0.2", "stubborn")]
 fn outer_timeout_ends_all_descendants(
     #[from(scripts)] cli: Cli,
@@ -88,6 +90,7 @@ fn outer_timeout_ends_all_descendants(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn no_descendant_of_a_signaled_command_runs_after_the_release(
     #[from(scripts)] cli: Cli,
     #[values(Signal::TERM, Signal::HUP, Signal::USR1)] signal: Signal,
@@ -115,6 +118,7 @@ echo count $n.
 "#;
 
 #[rstest]
+#[ignore = "long level"]
 fn command_of_a_nested_run_gets_one_sigterm(
     cli: Cli,
     #[values(Cli::sh, Cli::terminal)] spawn: fn(&Cli, &str) -> Process,
@@ -153,6 +157,7 @@ fn loss_and_sigterm_reach_the_command_as_one(cli: Cli, #[values(false, true)] is
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn descendants_of_a_nested_run_are_killed_before_the_release(#[from(scripts)] cli: Cli) {
     let inner = "leasehold run --kill-after 1h inner -- ./escape stubborn";
     let mut run = cli.start("run --kill-after 0.2", &format!("{inner}; true"));
@@ -163,6 +168,7 @@ fn descendants_of_a_nested_run_are_killed_before_the_release(#[from(scripts)] cl
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn hold_limit_ends_all_descendants(#[from(scripts)] cli: Cli) {
     let mut run = cli.spawn("run --max-hold 6 --kill-after 2 job -- ./escape stubborn");
     run.stdout.expect("up");
@@ -187,6 +193,7 @@ fn loss_ends_all_descendants_at_a_terminal(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn retry_of_a_failed_job_starts_after_its_background_steps(
     #[from(scripts)] cli: Cli,
     #[values("", "stubborn")] work: &str,
@@ -200,6 +207,7 @@ fn retry_of_a_failed_job_starts_after_its_background_steps(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn failed_step_of_a_job_ends_its_descendants_before_its_own_release(
     #[from(scripts)] cli: Cli,
     #[values("", "leasehold run middle --")] middle: &str,
@@ -288,7 +296,9 @@ fn killed_reaper_leaves_only_the_sidecar(#[from(scripts)] cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::expiring("--lease 9", |_: &Cli| ())]
+#[ignore = "long level"]
 #[case::revoked("--ttl 6 --kill-after 0.2", |cli: &Cli| assert!(cli.mutex().force_unlock().unwrap()))]
 fn stopped_reaper_does_not_spare_any_descendant(
     #[from(scripts)] cli: Cli,
@@ -329,9 +339,13 @@ fn command_dies_with_both_supervisors(cli: Cli) {
 
 #[rstest]
 #[case::successful_run("run", 0)]
+#[ignore = "long level"]
 #[case::failed_run("run", 3)]
+#[ignore = "long level"]
 #[case::successful_job("once", 0)]
+#[ignore = "long level"]
 #[case::successful_step_of_a_job("once --close outer -- leasehold run", 0)]
+#[ignore = "long level"]
 #[case::failed_run_inside_a_run("run --close outer -- leasehold run", 3)]
 fn daemons_live_on(#[from(scripts)] cli: Cli, #[case] subcommand: &str, #[case] code: i32) {
     let mut run = cli.spawn(&format!("{subcommand} --close job -- ./escape"));
@@ -342,7 +356,9 @@ fn daemons_live_on(#[from(scripts)] cli: Cli, #[case] subcommand: &str, #[case] 
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::failure("3\n", None, 3)]
+#[ignore = "long level"]
 #[case::signal("", Some(Signal::TERM), 143)]
 fn close_spares_only_the_daemon_of_a_failed_job(
     #[from(scripts)] cli: Cli,
@@ -381,6 +397,7 @@ fn close_spares_nothing_if_the_lock_is_lost_under_the_command(#[from(scripts)] c
 
 /// A shell's background processes ignore SIGINT, and would continue the work without the lock.
 #[rstest]
+#[ignore = "long level"]
 fn handled_ctrl_c_spares_no_daemons_as_the_man_page_says(#[from(scripts)] cli: Cli) {
     let work = "./escape < /dev/null > /dev/null";
     cli.write("script", format!("trap 'exit 0' INT; {work}; {IDLE}"));
@@ -402,7 +419,9 @@ fn wait_until_killed(cli: &Cli) {
 
 #[rstest]
 #[case::renewed("run --ttl 6", "was not renewed")]
+#[ignore = "long level"]
 #[case::fixed("run --lease 9 --kill-after 1", "--lease")]
+#[ignore = "long level"]
 #[case::job("once --ttl 6", "was not renewed")]
 fn suspended_cli_leaves_no_descendants(
     #[from(scripts)] cli: Cli,
@@ -422,6 +441,7 @@ fn suspended_cli_leaves_no_descendants(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn ctrl_z_past_the_lease_ends_all_descendants(#[from(scripts)] cli: Cli) {
     let run = "leasehold run --ttl 6 job -c 'echo pid $PPID; exec ./escape stubborn'";
     let mut shell = cli.terminal(&format!("set -m; {run}; echo paused; read line; fg"));
@@ -436,6 +456,7 @@ fn ctrl_z_past_the_lease_ends_all_descendants(#[from(scripts)] cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::at_the_expiry("--ttl 6 --kill-after 1h", 75)]
 #[case::after_the_grace_period("--ttl 10m --kill-after 0.2", 3)]
 fn suspension_does_not_spare_the_steps_of_a_failed_job(
@@ -455,6 +476,7 @@ fn suspension_does_not_spare_the_steps_of_a_failed_job(
 #[rstest]
 #[case::signal("--kill-after 1h", |_: &Cli, run: &mut Process| _ = run.signal(Signal::TERM))]
 #[case::loss("--kill-after 8", |cli: &Cli, _: &mut Process| assert!(cli.mutex().force_unlock().unwrap()))]
+#[ignore = "long level"]
 fn suspension_does_not_interrupt_a_termination(
     #[from(scripts)] cli: Cli,
     #[case] flags: &str,
@@ -474,6 +496,7 @@ fn suspension_does_not_interrupt_a_termination(
 #[case::daemon("run --close", "3\n", "", 75)]
 #[case::daemon_of_a_job("once --close", "0\n", "", 0)]
 #[case::on_lost_ignore("run --close --on-lost ignore", "", "3\n", 3)]
+#[ignore = "long level"]
 fn suspension_spares_work_that_needs_no_lock(
     #[from(scripts)] cli: Cli,
     #[case] args: &str,
@@ -511,10 +534,15 @@ fn await_background(cli: &Cli, spawn: fn(&Cli, &str) -> Process, args: &str) -> 
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case("run", Signal::TERM)]
+#[ignore = "long level"]
 #[case("run", Signal::INT)]
+#[ignore = "long level"]
 #[case("run", Signal::USR1)]
+#[ignore = "long level"]
 #[case("once", Signal::TERM)]
+#[ignore = "long level"]
 #[case("once", Signal::HUP)]
 fn signal_ends_background_work_before_the_release(
     #[from(scripts)] cli: Cli,
@@ -533,6 +561,7 @@ fn signal_ends_background_work_before_the_release(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn ctrl_c_ends_background_work_before_the_release(
     #[from(scripts)] cli: Cli,
     #[values("run", "once")] subcommand: &str,
@@ -558,6 +587,7 @@ fn ctrl_c_that_reaches_the_background_work_is_no_success(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn hold_limit_ends_background_work(
     #[from(scripts)] cli: Cli,
     #[values("run", "once")] subcommand: &str,
@@ -579,6 +609,7 @@ fn loss_ends_background_work(#[from(scripts)] cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn background_work_does_not_outlive_a_killed_or_suspended_cli(
     #[from(scripts)] cli: Cli,
     #[values(Signal::KILL, Signal::STOP)] signal: Signal,
@@ -590,6 +621,7 @@ fn background_work_does_not_outlive_a_killed_or_suspended_cli(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn background_work_does_not_outlive_a_killed_reaper(#[from(scripts)] cli: Cli) {
     let mut run = await_background(&cli, Cli::sh, "run");
     let mut successor = enqueue_successor(&cli, "run");

@@ -89,6 +89,7 @@ fn broken_device_gets_no_file_during_its_pause(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn encoder_is_stopped_when_its_lease_runs_out(cli: Cli) -> TestResult {
     let work = "if [ ! -e hung ]; then echo $$ > hung; exec sleep 600; fi";
     let files = prepare(&cli, 1, work);
@@ -115,6 +116,7 @@ fn encoder_is_stopped_when_its_lease_runs_out(cli: Cli) -> TestResult {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::brief(ms(100))]
 #[ignore = "long level"]
 #[case::longer_than_the_default_ttl(secs(35))]

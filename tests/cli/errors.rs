@@ -5,6 +5,7 @@ use leasehold::testing::Port;
 use crate::prelude::*;
 
 #[rstest]
+#[ignore = "long level"]
 fn syntax_error_is_printed_as_clap_formats_it(cli: Cli) {
     for (args, text) in [
         ("", "\nCommands:\n"),
@@ -29,6 +30,7 @@ fn syntax_error_is_printed_as_clap_formats_it(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn command_without_a_separator_is_shown_with_one(cli: Cli) {
     for (args, corrected) in [
         ("run -n job echo -n secret", "run -n job -- echo …"),
@@ -52,6 +54,7 @@ fn command_without_a_separator_is_shown_with_one(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn usage_error_explains_the_mistake(cli: Cli) {
     for (args, text) in [
         ("run --ttl 1ms job -- true", "50 ms"),
@@ -73,12 +76,19 @@ fn usage_error_explains_the_mistake(cli: Cli) {
 
 #[rstest]
 #[case::url("redis://:secret@host/")]
+#[ignore = "long level"]
 #[case::no_scheme("user:secret@host")]
+#[ignore = "long level"]
 #[case::no_host("user:secret")]
+#[ignore = "long level"]
 #[case::no_user("secret@host")]
+#[ignore = "long level"]
 #[case::like_a_duration("12secret3@host")]
+#[ignore = "long level"]
 #[case::assignment("PASSWORD=secret")]
+#[ignore = "long level"]
 #[case::quote("redis://:a'  secret@host/")]
+#[ignore = "long level"]
 #[case::control_characters("user:secret\x01\x1b[0m\n@host")]
 fn usage_error_redacts_credentials(mut cli: Cli, #[case] argument: &str) {
     cli.set("ARG", argument);
@@ -110,6 +120,7 @@ fn invalid_schedule_is_answered_with_a_valid_example(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn invalid_option_is_reported_by_its_flag(cli: Cli) {
     for args in [
         "run --connect-timeout 0",
@@ -168,6 +179,7 @@ fn user_data_that_resembles_an_option_is_not_rewritten(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn spawn_failure_is_explained(cli: Cli) {
     cli.write_executable("crlf", "#!/bin/sh\r\n");
     cli.write("plain", "#!/bin/sh\n");
@@ -217,6 +229,7 @@ fn comma_in_a_password_is_explained_without_leaking_it(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn unreachable_server_is_reported_once(mut cli: Cli) {
     let port = Port::reserve().unwrap();
     let url = format!("redis://:secret@127.0.0.1:{}/", port.number());
@@ -363,10 +376,15 @@ fn renamed_command_is_named_as_a_cause(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case("job\r", "a carriage return")]
+#[ignore = "long level"]
 #[case("\u{feff}job", "a byte order mark")]
+#[ignore = "long level"]
 #[case(" job", "begins with a space (U+0020)")]
+#[ignore = "long level"]
 #[case("job\t", "ends with a tab (U+0009)")]
+#[ignore = "long level"]
 #[case("job\u{a0}", "ends with a no-break space (U+00A0)")]
 fn name_from_a_saved_list_can_be_removed_but_not_run(
     cli: Cli,

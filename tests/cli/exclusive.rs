@@ -10,6 +10,7 @@ fn enqueue(cli: &Cli, flags: &str) -> Process {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn busy_write_lock_rolls_back_the_mutex_without_a_cooldown(cli: Cli) {
     let _reader = cli.rw_lock().read().unwrap();
     for flags in ["-n", "-w 1", "-w 1 --lease 2h"] {
@@ -35,6 +36,7 @@ fn losing_either_lock_releases_the_other(cli: Cli, #[case] revoke: fn(&Cli) -> b
 #[rstest]
 #[case("lease", 75)]
 #[case("max-hold", 124)]
+#[ignore = "long level"]
 fn hold_limit_excludes_the_wait_for_readers(cli: Cli, #[case] flag: &str, #[case] code: i32) {
     let reader = cli.rw_lock().read().unwrap();
     let mut run = enqueue(&cli, &format!("--{flag} 3"));
@@ -72,6 +74,7 @@ fn mutex_revoked_during_the_wait_for_readers_is_reacquired(cli: Cli) -> TestResu
 }
 
 #[test]
+#[ignore = "long level"]
 fn admin_commands_treat_the_pair_as_one_lock() {
     for (first, second, kind, filter) in [
         ("-x", "-s", "mutex", ""),

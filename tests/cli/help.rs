@@ -63,6 +63,7 @@ fn help_wraps_to_a_narrow_terminal(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn connection_options_are_listed_once_and_accepted_everywhere(cli: Cli) {
     let help = cli.ok("--help");
     let options = connection_options(&help);
@@ -99,6 +100,7 @@ fn unlisted_option_applies_before_and_after_the_subcommand(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn each_man_page_has_the_examples_of_its_command(cli: Cli) {
     cli.ok("install-docs .");
     let commands = subcommands(&cli);

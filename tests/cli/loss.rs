@@ -18,6 +18,7 @@ fn exit_on_sigterm() -> String {
 
 /// The default `--kill-after` is longer than the rest of the lease.
 #[test]
+#[ignore = "long level"]
 fn partition_causes_sigterm_and_sigkill_before_the_lease_expires() {
     let (cli, proxy) = proxied();
     let script = format!("trap 'echo $$ signaled' TERM; {IDLE}");
@@ -44,7 +45,9 @@ fn revocation_terminates_the_command(cli: Cli) {
 
 #[rstest]
 #[case::after_the_grace_period("--kill-after 300ms", "trap '' TERM")]
+#[ignore = "long level"]
 #[case::immediately("--on-lost kill --kill-after 1h", "trap '' TERM")]
+#[ignore = "long level"]
 #[case::orphaned("--kill-after 300ms", ":")]
 fn processes_that_ignore_sigterm_are_killed(cli: Cli, #[case] flags: &str, #[case] parent: &str) {
     let script = format!("{parent}; (trap '' TERM; {IDLE}) & wait");
@@ -73,6 +76,7 @@ fn fixed_lease_terminates_a_hung_command(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn command_that_is_cut_short_abandons_its_lock(cli: Cli) -> TestResult {
     let is_abandoned = |info: leasehold::inspect::LockInfo| {
         !info.is_locked() && matches!(info.predecessor, Predecessor::Abandoned { .. })
@@ -123,6 +127,7 @@ fn loss_behind_a_closed_connection_is_detected_on_release(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn failed_release_is_reported_before_and_after_the_retries(cli: Cli) {
     let mut run = cli.hold("run --ttl 9");
     cli.server.kill().unwrap();
@@ -147,7 +152,9 @@ fn release_is_retried_until_the_server_recovers() {
 /// The retry finds the lock free, and may not be able to tell whether the first attempt freed it.
 #[rstest]
 #[case("run", "release")]
+#[ignore = "long level"]
 #[case("run -s", "permits/release")]
+#[ignore = "long level"]
 #[case("once", "release")]
 fn lost_reply_to_a_release_keeps_the_exit_code(#[case] mode: &str, #[case] script: &'static str) {
     let (cli, proxy) = proxied();
@@ -175,6 +182,7 @@ fn rejected_release_is_reported_and_keeps_the_exit_code(cli: Cli) {
 
 /// `run` holds two locks, and releases one after the other.
 #[test]
+#[ignore = "long level"]
 fn lease_that_expires_during_the_release_keeps_the_exit_code() {
     let (cli, proxy) = proxied();
     let first_release = |request: &Request| request.runs("permits/release");

@@ -45,6 +45,7 @@ fn nonblocking_inner_run_finds_the_lock_busy(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn inner_run_may_acquire_a_different_or_shared_lock(cli: Cli) {
     let other = Server::start().unwrap();
     for (outer, inner) in [
@@ -98,6 +99,7 @@ fn process_that_outlives_its_run_waits_for_the_cooldown(cli: Cli) {
 /// A shell defers its trap until its child has exited, so the child needs a SIGTERM too.
 #[rstest]
 #[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
+#[ignore = "long level"]
 fn enclosing_run_terminates_the_children_of_the_inner_command(
     cli: Cli,
     #[values("", "leasehold run middle --")] middle: &str,
@@ -111,6 +113,7 @@ fn enclosing_run_terminates_the_children_of_the_inner_command(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn inner_call_does_not_guess_what_an_enclosing_flag_chose(cli: Cli) {
     let other = Server::start_with(["--requirepass", "secret"]).unwrap();
     let url = format!("--url redis://:secret@127.0.0.1:{}/", other.port());
@@ -129,6 +132,7 @@ fn inner_call_does_not_guess_what_an_enclosing_flag_chose(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn inner_call_may_agree_or_differ_on_purpose(cli: Cli) {
     let other = Server::start().unwrap();
     for (outer, inner) in [
@@ -161,6 +165,7 @@ fn occurrence_is_that_of_the_innermost_job(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn no_subcommand_guesses_the_server_of_an_enclosing_run(cli: Cli) {
     let other = Server::start().unwrap();
     let outer = format!("run --url {} outer -- leasehold", other.url());

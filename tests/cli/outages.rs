@@ -62,6 +62,7 @@ fn start_sentinels(cli: &mut Cli) -> SentinelFixture {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn release_during_a_failover_reaches_the_new_primary_before_the_exit(mut cli: Cli) {
     let fixture = start_sentinels(&mut cli);
     let [old, new] = &fixture.servers;
@@ -76,6 +77,7 @@ fn release_during_a_failover_reaches_the_new_primary_before_the_exit(mut cli: Cl
 }
 
 #[test]
+#[ignore = "long level"]
 fn standby_finishes_the_job_after_an_outage() {
     assert_survives_an_outage(SHORT_TTL, secs(8));
 }
@@ -100,6 +102,7 @@ fn standby_finishes_the_job_after_a_sentinel_failover() {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn job_that_starts_during_an_outage_runs_after_it(mut cli: Cli) {
     cli.set("TZ", zone_at_hour(3));
     cli.server.kill().unwrap();
@@ -124,6 +127,7 @@ fn restart_as_the_job_ends_does_not_repeat_it(mut cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn user_signal_does_not_abandon_a_completion(mut cli: Cli) {
     let (_directory, server) = start_durable_server(&mut cli);
     let mut run = cli.hold("once --ttl 10m");
@@ -165,6 +169,7 @@ fn job_that_outlives_its_lease_is_completed(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::after_one_ttl("once --ttl 6", None)]
 #[case::after_a_signal("once --ttl 10m", Some(Signal::TERM))]
 fn unconfirmed_completion_is_reported(
@@ -184,6 +189,7 @@ fn unconfirmed_completion_is_reported(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn restart_quarantine_is_reported_without_repetition(mut cli: Cli) {
     let nodes = [(); 3].map(|()| Server::start().unwrap());
     let urls = nodes.each_ref().map(Server::url);
@@ -203,6 +209,7 @@ fn restart_quarantine_is_reported_without_repetition(mut cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn release_reaches_a_distant_redlock_node_before_the_exit(mut cli: Cli) {
     let redlock = RedlockFixture::start(3);
     let urls = Vec::from_iter(redlock.nodes.iter().map(|node| node.proxy.url()));
@@ -224,6 +231,7 @@ fn release_reaches_a_distant_redlock_node_before_the_exit(mut cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn list_of_sentinels_may_contain_spaces(mut cli: Cli) {
     let _fixture = start_sentinels(&mut cli);
     let list = cli.env["LEASEHOLD_SENTINEL"].replace(',', ", ");
@@ -239,7 +247,9 @@ fn wait_for_two_attempts(proxy: &Proxy, kind: LockType) {
 
 /// The holder's command leaves a file behind for as long as it runs.
 #[rstest]
+#[ignore = "long level"]
 #[case::run("run", "run", LockType::Fair, "abandoned")]
+#[ignore = "long level"]
 #[case::once("once", "once", LockType::Job, "abandoned")]
 #[ignore = "long level"]
 #[case::reader("run", "run --shared", LockType::Read, "abandoned")]

@@ -9,10 +9,15 @@ const PRINT: &str = "job -c 'echo $LEASEHOLD_PREDECESSOR'";
 
 #[rstest]
 #[case::success("true", 0, "clean")]
+#[ignore = "long level"]
 #[case::failure("exit 3", 3, "abandoned")]
+#[ignore = "long level"]
 #[case::shell_whose_child_was_killed("exit 137", 137, "abandoned")]
+#[ignore = "long level"]
 #[case::broken_pipe("kill -PIPE $$", 141, "abandoned")]
+#[ignore = "long level"]
 #[case::killed("kill -KILL $$", 137, "abandoned")]
+#[ignore = "long level"]
 #[case::terminated("kill -TERM $$", 143, "abandoned")]
 fn run_reports_everything_but_a_success(
     cli: Cli,
@@ -28,8 +33,11 @@ fn run_reports_everything_but_a_success(
 /// This asks `show`, because the holder of a permit always sees `clean`.
 #[rstest]
 #[case::reader("--shared job -- false", 1, false)]
+#[ignore = "long level"]
 #[case::one_of_two_permits("--permits 2 job -- false", 1, false)]
+#[ignore = "long level"]
 #[case::only_permit("--permits 1 job -- false", 1, true)]
+#[ignore = "long level"]
 #[case::missing_command("job -- no-such-program", 127, false)]
 fn failure_is_recorded_only_if_the_command_ran_alone(
     cli: Cli,
@@ -53,8 +61,11 @@ fn failed_run_marks_both_locks_and_keeps_an_earlier_panic(cli: Cli) -> TestResul
 
 #[rstest]
 #[case::succeeded("true", "")]
+#[ignore = "long level"]
 #[case::failed("exit 3", "repair\n")]
+#[ignore = "long level"]
 #[case::killed("kill -KILL $$", "repair\n")]
+#[ignore = "long level"]
 #[case::lost_its_output("yes", "repair\n")]
 fn deploy_script_of_the_guide_repairs_an_unfinished_rollout(
     cli: Cli,
@@ -78,10 +89,15 @@ fn deploy_script_of_the_guide_repairs_an_unfinished_rollout(
 /// The history shows that the lock was released, and did not merely expire.
 #[rstest]
 #[case::success("-- true", "clean", Succeeded, None)]
+#[ignore = "long level"]
 #[case::failure("-c 'exit 3'", "abandoned", Failed, Some("exit code 3"))]
+#[ignore = "long level"]
 #[case::shell_whose_child_was_killed("-c 'exit 137'", "abandoned", Failed, Some("exit code 137"))]
+#[ignore = "long level"]
 #[case::broken_pipe("-c 'kill -PIPE $$'", "abandoned", Failed, Some("killed by signal 13"))]
+#[ignore = "long level"]
 #[case::killed("-c 'kill -KILL $$'", "abandoned", Failed, Some("killed by signal 9"))]
+#[ignore = "long level"]
 #[case::terminated("-c 'kill -TERM $$'", "abandoned", Failed, Some("killed by signal 15"))]
 fn once_reports_everything_but_a_success(
     cli: Cli,
@@ -167,6 +183,7 @@ fn failed_job_keeps_an_earlier_crash_but_a_killed_one_replaces_it(cli: Cli) -> T
 
 /// Each attempt takes another lock, so only the job has a failure on record.
 #[rstest]
+#[ignore = "long level"]
 fn run_inside_a_job_passes_on_the_failure_of_the_job(
     cli: Cli,
     #[values("", "--shared", "--any", "--permits 2")] flags: &str,
@@ -219,6 +236,7 @@ fn killed_command_keeps_its_cooldown_and_its_reason(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn show_reports_a_crash_under_every_kind_of_lock(cli: Cli) -> TestResult {
     let client = &cli.client;
     drop_while_panicking(client.mutex("mutex").lock()?);

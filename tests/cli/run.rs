@@ -8,9 +8,13 @@ use crate::prelude::*;
 
 #[rstest]
 #[case("exit 0", 0)]
+#[ignore = "long level"]
 #[case("exit 3", 3)]
+#[ignore = "long level"]
 #[case("exit 255", 255)]
+#[ignore = "long level"]
 #[case("kill -KILL $$", 137)]
+#[ignore = "long level"]
 #[case("kill -TERM $$", 143)]
 fn exit_status_is_propagated(cli: Cli, #[case] script: &str, #[case] code: i32) {
     let run = cli.run(&format!("run job -c '{script}'"));
@@ -45,12 +49,19 @@ fn script_without_a_shebang_runs_in_the_shell(mut cli: Cli, #[values("task", "-x
 
 #[rstest]
 #[case::default("", &["", "-x", "-s"], 1)]
+#[ignore = "long level"]
 #[case::exclusive("-x", &["", "-s"], 1)]
+#[ignore = "long level"]
 #[case::reader_and_writer("-s", &["", "-x"], 1)]
+#[ignore = "long level"]
 #[case::readers("-s", &["-s"], 0)]
+#[ignore = "long level"]
 #[case::last_flag_is_shared("-s", &["-x -s", "-s -s", "-sxs"], 0)]
+#[ignore = "long level"]
 #[case::last_flag_is_exclusive("-s", &["-s -x", "-x -e", "-s -x --any", "-sx --hold-at-least 1"], 1)]
+#[ignore = "long level"]
 #[case::one_permit("--permits 1", &["--permits 1"], 1)]
+#[ignore = "long level"]
 #[case::two_permits("--permits 2", &["--permits 2"], 0)]
 fn flags_select_the_lock(cli: Cli, #[case] held: &str, #[case] others: &[&str], #[case] code: i32) {
     let _holder = cli.hold(&format!("run {held}"));
@@ -61,6 +72,7 @@ fn flags_select_the_lock(cli: Cli, #[case] held: &str, #[case] others: &[&str], 
 
 /// cron would mail any output.
 #[rstest]
+#[ignore = "long level"]
 fn flock_flags_exit_silently_if_a_rust_mutex_is_held(cli: Cli) {
     let _guard = cli.mutex().lock().unwrap();
     for (flags, code, wait) in [
@@ -88,10 +100,15 @@ fn flock_flags_exit_silently_if_a_rust_mutex_is_held(cli: Cli) {
 /// Otherwise, it would look like a command that has failed.
 #[rstest]
 #[case::exclusive("run", "run", 1)]
+#[ignore = "long level"]
 #[case::shared("run", "run --shared", 1)]
+#[ignore = "long level"]
 #[case::any("run", "run --any", 1)]
+#[ignore = "long level"]
 #[case::semaphore("run --permits 1", "run --permits 1", 1)]
+#[ignore = "long level"]
 #[case::cooldown("run --hold-at-least 1h", "run -E 9", 9)]
+#[ignore = "long level"]
 #[case::job("once", "once", 1)]
 fn expired_wait_is_reported_without_a_terminal(
     cli: Cli,

@@ -104,6 +104,7 @@ fn follows_a_job_from_its_first_failure_until_it_is_forgotten(mut cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn job_that_is_no_longer_called_becomes_overdue(cli: Cli) {
     cli.ok("once --every 1s job -- true");
     let is_overdue = || cli.spawn("status --grace 0").wait().code() == Some(2);
@@ -117,6 +118,7 @@ fn job_that_is_no_longer_called_becomes_overdue(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn job_scheduled_from_rust_has_a_next_occurrence_and_becomes_overdue(cli: Cli) -> TestResult {
     let cron = format!("CRON_TZ=Asia/Kolkata {}", distant_nightly());
     let job = cli.client.job("job").with_cron(&cron);
@@ -132,6 +134,7 @@ fn job_scheduled_from_rust_has_a_next_occurrence_and_becomes_overdue(cli: Cli) -
 
 /// Cron starts `--every 1d` at 03:00, which must not be overdue from 00:10 until then.
 #[rstest]
+#[ignore = "long level"]
 fn period_without_an_offset_is_overdue_a_period_after_the_last_call(cli: Cli) -> TestResult {
     // Chooses a period of about a day, whose latest occurrence was about three hours ago.
     let now = UNIX_EPOCH.elapsed()?.as_secs();
@@ -155,6 +158,7 @@ fn period_without_an_offset_is_overdue_a_period_after_the_last_call(cli: Cli) ->
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn job_that_hangs_is_overdue_and_still_running(cli: Cli) {
     let _hung = cli.hold("once --every 1s");
     cli.fails("once --every 1s job -- true", 75, "still running");
@@ -177,6 +181,7 @@ fn killed_job_has_failed_once_its_lease_expires(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn job_that_runs_again_is_failed_until_it_succeeds(cli: Cli) {
     cli.run("once job -c 'exit 9'").code(9);
     let mut retry = cli.hold("once");
@@ -189,6 +194,7 @@ fn job_that_runs_again_is_failed_until_it_succeeds(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn counts_every_job_but_lists_only_those_that_need_watching(cli: Cli) {
     cli.ok("once item:1 -- true");
     let _running = cli.hold("once");
@@ -245,6 +251,7 @@ fn late_success_of_a_forgotten_job_has_a_status(cli: Cli) -> TestResult {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn any_unhealthy_match_fails_the_check(cli: Cli) {
     cli.ok("run db:mutex -- true");
     for name in ["db:a", "db:b", "'web[1]'", "'{tag}x'"] {
@@ -271,6 +278,7 @@ fn any_unhealthy_match_fails_the_check(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn usage_error_and_unreachable_server_are_unknown(cli: Cli) {
     cli.ok("once job -- true");
     cli.rejects("status --grace soon", 3, "--grace");
@@ -322,6 +330,7 @@ fn prometheus_output_has_every_state_and_escapes_names(cli: Cli) {
 const GUIDE: &str = include_str!("../../src/guide/jobs.md");
 
 #[rstest]
+#[ignore = "long level"]
 fn promtool_accepts_the_metrics(cli: Cli) {
     if !cli.sh("command -v promtool").wait().success() {
         return skip("requires promtool");
@@ -364,6 +373,7 @@ fn assert_overdue_until_unlocked(cli: &Cli, flags: &str) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn job_whose_lock_has_no_ttl_is_overdue_until_it_is_unlocked(cli: Cli) {
     leave_running(&cli, cli.client.job("job"));
     cli.redis("PERSIST {job}:lh:job");
@@ -373,6 +383,7 @@ fn job_whose_lock_has_no_ttl_is_overdue_until_it_is_unlocked(cli: Cli) {
 
 /// The record of the holder lasts for only a week, but an earlier completion for a year.
 #[rstest]
+#[ignore = "long level"]
 fn scheduled_job_whose_lock_has_outlived_its_record_can_be_unlocked(cli: Cli) {
     let (now, hour) = (SystemTime::now(), secs(3600));
     let job = cli.client.job("job");
@@ -385,6 +396,7 @@ fn scheduled_job_whose_lock_has_outlived_its_record_can_be_unlocked(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn job_that_started_in_the_future_is_overdue_until_it_is_unlocked(cli: Cli) {
     let (history, day) = ("{job}:lh:job:history", secs(86_400));
     leave_running(&cli, cli.client.job("job"));

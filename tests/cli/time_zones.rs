@@ -46,6 +46,7 @@ fn forced_run_in_another_zone_does_not_suppress_the_next_occurrence(mut cli: Cli
 
 /// The laptop's own occurrence is later than the fleet's at 4 o'clock, and earlier at 20 o'clock.
 #[rstest]
+#[ignore = "long level"]
 fn retry_in_another_zone_completes_the_occurrence_that_failed(
     mut cli: Cli,
     #[values(4, 20)] hour: u64,
@@ -65,6 +66,7 @@ fn retry_in_another_zone_completes_the_occurrence_that_failed(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn forgetting_a_job_moves_it_to_another_zone(mut cli: Cli) {
     let office_hours = NIGHTLY.replace("0 3", "30 9-17");
     runs_at(&mut cli, 20, &office_hours);
@@ -119,6 +121,7 @@ fn stored_schedule_applies_only_to_its_own_period(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn cron_tz_that_differs_from_local_time_requires_a_zone(mut cli: Cli) {
     cli.set("TZ", "UTC");
     cli.set("CRON_TZ", "Asia/Tokyo");

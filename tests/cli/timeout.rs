@@ -7,11 +7,17 @@ use crate::prelude::*;
 /// The command exits with 0 in response to SIGTERM.
 #[rstest]
 #[case::exclusive("run")]
+#[ignore = "long level"]
 #[case::shared("run --shared")]
+#[ignore = "long level"]
 #[case::semaphore("run --permits 2")]
+#[ignore = "long level"]
 #[case::any("run --any")]
+#[ignore = "long level"]
 #[case::job("once")]
+#[ignore = "long level"]
 #[case::on_lost_kill("run --on-lost kill")]
+#[ignore = "long level"]
 #[case::on_lost_ignore("run --on-lost ignore")]
 fn sigterm_comes_after_the_full_time(cli: Cli, #[case] args: &str) {
     let script = format!("trap 'echo signaled; exit 0' TERM; {IDLE}");
@@ -25,6 +31,7 @@ fn sigterm_comes_after_the_full_time(cli: Cli, #[case] args: &str) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn lock_is_renewed_during_the_grace_period(cli: Cli) {
     let run = "leasehold run --ttl 6 --max-hold 0.1 --kill-after 1h job -c 'read line'";
     let mut run = cli.sh(&format!("trap '' TERM; exec {run}"));
@@ -62,6 +69,7 @@ fn job_that_times_out_has_failed(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn timeout_releases_the_lock_of_a_nested_run(cli: Cli) {
     let inner = "leasehold run --ttl 1h inner -c 'echo up; exec sleep 60'";
     let mut run = cli.start("run --max-hold 6 --kill-after 1h", inner);
@@ -70,6 +78,7 @@ fn timeout_releases_the_lock_of_a_nested_run(cli: Cli) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn hold_time_is_limited_even_if_the_timeout_is_not_enforced(cli: Cli) {
     let run = "run --ttl 3 --max-hold 4 --kill-after 0 --on-lost ignore";
     let mut run = cli.start(run, "echo up; echo $PPID; read line");

@@ -119,6 +119,7 @@ fn fencing_tokens_increase_across_clients_and_threads(env: Env) -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn standalone_fencing_tokens_increase_despite_data_loss() {
     for_each(LockType::ALL, |kind| lose_data(kind).unwrap());
 }

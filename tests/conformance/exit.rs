@@ -139,7 +139,7 @@ entry_point!(hold_a_thousand);
 #[case::permits(Env::start::<Standalone>(LockType::Permits))]
 #[case::redlock(Env::start::<Redlock>(LockType::Mutex))]
 #[ignore = "requires a quiet machine for 1,000 threads"]
-fn serial_thousand_leases_are_shortened(#[case] env: Env) -> TestResult {
+fn serial_quiet_thousand_leases_are_shortened(#[case] env: Env) -> TestResult {
     let name = interrupt(|| env.spawn(hold_a_thousand), || {});
     for index in 0..1000 {
         succeed(&env, &format!("{name}-{index}"))?.unlock()?;
@@ -229,6 +229,7 @@ fn run_batch() -> TestResult {
 entry_point!(run_batch);
 
 #[apply(standalone_mutex)]
+#[ignore = "long level"]
 fn busy_threads_leave_no_long_lease_and_no_waiter(env: Env) -> TestResult {
     let name = interrupt(|| env.spawn(run_batch), || {});
     for i in 0..12 {

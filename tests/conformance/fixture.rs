@@ -50,7 +50,8 @@ pub(crate) const SHORT_TTL: Duration = ms(2400);
 #[case::standalone_job(Env::start::<Standalone>(LockType::Job))]
 fn all_combinations(#[case] env: Env) {}
 
-// The basic operations run on all of those. The rest needs each type and each topology only once.
+// The basic operations run on all of those. The rest needs each type and each topology only once,
+// and one case in the default level.
 #[template]
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
@@ -66,7 +67,9 @@ fn all_combinations(#[case] env: Env) {}
 #[case::replicated_job(Env::start::<Replicated>(LockType::Job))]
 #[ignore = "long level"]
 #[case::sentinel_semaphore(Env::start::<Sentinel>(LockType::Permit))]
+#[ignore = "long level"]
 #[case::cluster_rw_lock_write(Env::start::<Cluster>(LockType::Write))]
+#[ignore = "long level"]
 #[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
 fn each_type_and_topology(#[case] env: Env) {}
 

@@ -66,6 +66,7 @@ fn lock_waits_between_setnx_and_expire(env: Env) -> TestResult {
 }
 
 #[apply(mutexes)]
+#[ignore = "long level"]
 fn lock_any_reports_only_a_lasting_lack_of_a_ttl(env: Env) -> TestResult {
     let set = env.client.multi_mutex(["job", "other"]);
     set_foreign_lock(&mut env.connection(), "other", secs(3600));
@@ -79,6 +80,7 @@ fn lock_any_reports_only_a_lasting_lack_of_a_ttl(env: Env) -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn redlock_reports_a_missing_ttl_only_on_a_quorum() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let mutex = redlock.client().mutex("job");

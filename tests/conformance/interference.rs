@@ -14,6 +14,7 @@ use crate::conformance::fixture::*;
 #[case::sentinel(Env::start::<Sentinel>(LockType::Mutex))]
 #[ignore = "long level"]
 #[case::cluster(Env::start::<Cluster>(LockType::Mutex))]
+#[ignore = "long level"]
 #[case::redlock(Env::start::<Redlock>(LockType::Mutex))]
 fn each_topology(#[case] env: Env) {}
 
@@ -76,6 +77,7 @@ fn try_lock_does_not_repeat_the_error_of_another_thread(env: Env) -> TestResult 
 }
 
 #[apply(each_type_and_topology)]
+#[ignore = "long level"]
 fn slow_replies_do_not_extend_a_later_timeout(env: Env) -> TestResult {
     let lock = env.lock.clone().with_ttl(secs(60));
     lock.lock()?.unlock()?;
@@ -126,6 +128,7 @@ fn work_beside_a_short_ttl(env: &Env, work: impl Fn(&Client, &str) -> Result<()>
 }
 
 #[apply(each_topology)]
+#[ignore = "long level"]
 fn short_ttl_does_not_fail_the_calls_of_other_threads(env: Env) {
     work_beside_a_short_ttl(&env, |client, name| {
         let guard = client.mutex(name).try_lock()?;
@@ -135,6 +138,7 @@ fn short_ttl_does_not_fail_the_calls_of_other_threads(env: Env) {
 }
 
 #[apply(each_topology)]
+#[ignore = "long level"]
 fn renewals_of_a_short_ttl_do_not_fail_the_extension_of_a_long_lease(env: Env) {
     work_beside_a_short_ttl(&env, |client, name| {
         let mutex = client.mutex(name).with_options(fixed_lease(secs(60)));
@@ -148,6 +152,7 @@ fn renewals_of_a_short_ttl_do_not_fail_the_extension_of_a_long_lease(env: Env) {
 }
 
 #[apply(each_topology)]
+#[ignore = "long level"]
 fn leases_survive_a_connection_that_trickles_replies(env: Env) -> TestResult {
     let ttl = secs(6);
     // The proxy serves each connection on a thread of its own. The first connection that carries a

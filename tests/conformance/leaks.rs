@@ -336,6 +336,7 @@ fn assert_no_leak<T: Topology>(primitive: Primitive) {
 #[case::job(Lock(LockType::Job))]
 #[ignore = "long level"]
 #[case::semaphore(Lock(LockType::Permit))]
+#[ignore = "long level"]
 #[case::semaphore_many(Lock(LockType::Permits))]
 #[ignore = "long level"]
 #[case::multi_mutex(LockAll)]
@@ -348,6 +349,7 @@ fn standalone_names_leave_nothing_behind(#[case] primitive: Primitive) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::mutex(Lock(LockType::Mutex))]
 #[ignore = "long level"]
 #[case::fair_mutex(Lock(LockType::Fair))]

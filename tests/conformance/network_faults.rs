@@ -118,6 +118,7 @@ fn run(
 }
 
 #[apply(scripts_and_topologies)]
+#[ignore = "long level"]
 fn fault_in_any_script_preserves_mutual_exclusion(env: Env) {
     for script in [
         "acquire", "renew", "release", "rollback", "inspect", "force",
@@ -162,6 +163,7 @@ fn call_every_script(s: Scenario) -> TestResult {
 /// Two clients contend for the same names. Each has a thread per name, but only one connection, so a
 /// fault hits a pipeline and all of the callers in it.
 #[apply(scripts_and_topologies)]
+#[ignore = "long level"]
 fn fault_in_a_pipeline_preserves_mutual_exclusion_and_leaves_no_lock(env: Env) {
     const NAMES: usize = 8;
     let builder = env.builder().ttl(TTL).io_timeout(IO_TIMEOUT).pool_size(1);
@@ -265,7 +267,7 @@ fn deadline_holds_when_the_server_is_unresponsive(env: Env) -> TestResult {
     }
     let holder = env.rival.lock()?;
     let lock = env.lock.clone();
-    let waiter = thread::spawn(move || {
+    let waiter = spawn_timed(move || {
         let (elapsed, result) = timed(|| lock.try_lock_for(ms(2400)).map(drop));
         assert_in_time(elapsed, ms(2400), "while queued");
         result
@@ -283,6 +285,7 @@ fn deadline_holds_when_the_server_is_unresponsive(env: Env) -> TestResult {
 /// In Lettuce, after a firewall dropped the pooled connections, each one cost a timeout.
 /// See <https://github.com/redis/lettuce/issues/2082>.
 #[apply(standalone_mutex)]
+#[ignore = "long level"]
 fn one_timeout_evicts_all_dead_connections(env: Env) -> TestResult {
     let client = env.builder().pool_size(8).io_timeout(secs(5)).build()?;
     let proxy = env.proxy();

@@ -84,6 +84,7 @@ fn downgraded_writer_is_judged_apart_from_other_readers() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn redlock_holder_is_overdue_only_on_a_quorum() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let nodes = &redlock.nodes;

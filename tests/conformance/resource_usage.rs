@@ -139,6 +139,7 @@ fn assert_churn_leaves_only_records(env: &Env, names: usize) -> TestResult {
 
 /// See <https://github.com/redisson/redisson/issues/2575>.
 #[apply(each_type_and_topology)]
+#[ignore = "long level"]
 fn dropped_clients_leave_only_expiring_records(env: Env) -> TestResult {
     assert_churn_leaves_only_records(&env, 10)
 }
@@ -151,6 +152,7 @@ fn usage_is_bounded_across_many_contended_names(env: Env) -> TestResult {
 }
 
 #[apply(standalone_mutex)]
+#[ignore = "long level"]
 fn connections_are_bounded_with_many_holders_and_waiters(env: Env) -> TestResult {
     let token = CancellationToken::new();
     let builder = env.builder().ttl(secs(9)).pool_size(4);

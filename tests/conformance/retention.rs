@@ -82,8 +82,11 @@ fn record_outlives_a_cooldown_until_it_is_revoked(#[case] env: Env) -> TestResul
 
 #[rstest]
 #[case::standalone_mutex(Env::start::<Standalone>(LockType::Mutex))]
+#[ignore = "long level"]
 #[case::standalone_rw_lock_write(Env::start::<Standalone>(LockType::Write))]
+#[ignore = "long level"]
 #[case::standalone_job(Env::start::<Standalone>(LockType::Job))]
+#[ignore = "long level"]
 #[case::redlock_mutex(Env::start::<Redlock>(LockType::Mutex))]
 fn crash_is_retained_for_a_week(#[case] env: Env) -> TestResult {
     let guard = env.lock.lock()?;

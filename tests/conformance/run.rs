@@ -95,8 +95,11 @@ fn is_abandoned(lease: &Lease) -> bool {
 #[template]
 #[rstest]
 #[case::standalone_mutex(Standalone::start(), Kind::Mutex)]
+#[ignore = "long level"]
 #[case::standalone_reentrant_mutex(Standalone::start(), Kind::Reentrant)]
+#[ignore = "long level"]
 #[case::standalone_rw_lock_write(Standalone::start(), Kind::Write)]
+#[ignore = "long level"]
 #[case::standalone_multi_mutex(Standalone::start(), Kind::Multi)]
 #[case::redlock_mutex(Redlock::start(), Kind::Mutex)]
 fn all_guards(#[case] servers: impl Topology, #[case] kind: Kind) {}

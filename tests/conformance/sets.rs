@@ -15,14 +15,18 @@ use crate::conformance::fixture::*;
 #[template]
 #[rstest]
 #[case::standalone(Env::start::<Standalone>(LockType::Mutex))]
+#[ignore = "long level"]
 #[case::sentinel(Env::start::<Sentinel>(LockType::Mutex))]
+#[ignore = "long level"]
 #[case::cluster(Env::start::<Cluster>(LockType::Mutex))]
+#[ignore = "long level"]
 #[case::redlock(Env::start::<Redlock>(LockType::Mutex))]
 fn topologies(#[case] env: Env) {}
 
 #[template]
 #[rstest]
 #[case::standalone(Env::start::<Standalone>(LockType::Mutex))]
+#[ignore = "long level"]
 #[case::redlock(Env::start::<Redlock>(LockType::Mutex))]
 fn stores(#[case] env: Env) {}
 
@@ -85,6 +89,7 @@ fn free_set_is_locked_and_released_in_one_round_trip(env: Env) -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn shards_share_that_round_trip() -> TestResult {
     let cluster = ClusterFixture::start(3, 0);
     let proxies: Vec<_> = cluster.nodes.iter().map(|node| &*node.proxy).collect();
@@ -144,6 +149,7 @@ fn each_redirected_attempt_has_its_own_timeouts() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn redirected_attempts_are_not_resent_only_to_be_rolled_back() -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     let set = moved_set(&cluster, &client_with_long_timeouts(cluster.builder()))?;
@@ -168,6 +174,7 @@ fn redirected_attempts_are_not_resent_only_to_be_rolled_back() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn redlock_nodes_share_that_round_trip() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let proxies: Vec<_> = redlock.nodes.iter().map(|node| &*node.proxy).collect();
@@ -175,6 +182,7 @@ fn redlock_nodes_share_that_round_trip() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn second_rounds_of_redlock_share_a_round_trip() -> TestResult {
     let redlock = RedlockFixture::start(2);
     // A node whose tokens are ahead of its clock disagrees with the other about each one.

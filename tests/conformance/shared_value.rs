@@ -513,6 +513,7 @@ fn wait_while_backs_off_until_it_times_out_or_is_cancelled(servers: impl Topolog
 }
 
 #[test]
+#[ignore = "long level"]
 fn standalone_wait_while_gives_up_after_a_long_outage() {
     let servers = Standalone::start();
     let value = value::<u32>(&servers).with_options(LockOptions::new().ttl(secs(1)));
@@ -560,6 +561,7 @@ fn standalone_disabled_command_is_not_a_key_conflict() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn standalone_write_does_not_download_the_old_value() -> TestResult {
     const SIZE: usize = 1 << 20;
     let servers = Standalone::start();
@@ -705,6 +707,7 @@ fn standalone_invalid_name_or_expiry_is_rejected_before_anything_is_sent() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn replicated_write_without_an_acknowledgment_is_indeterminate() -> TestResult {
     let servers = Replicated::start();
     // The write keeps asking for the rest of its lease.

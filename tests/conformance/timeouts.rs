@@ -32,6 +32,7 @@ fn wait_behind_a_thread_of_the_same_client_times_out(env: Env) {
 }
 
 #[apply(standalone_mutex)]
+#[ignore = "long level"]
 fn wait_on_an_unresponsive_server_reports_an_outage(env: Env) {
     // Only the caller's timeout can end a request before the test gives up.
     let client = client_with_long_timeouts(env.builder());
@@ -46,7 +47,9 @@ fn wait_on_an_unresponsive_server_reports_an_outage(env: Env) {
 
 #[rstest]
 #[case::standalone(Env::start::<Standalone>(LockType::Mutex))]
+#[ignore = "long level"]
 #[case::cluster(Env::start::<Cluster>(LockType::Mutex))]
+#[ignore = "long level"]
 #[case::redlock(Env::start::<Redlock>(LockType::Mutex))]
 fn multi_mutex_times_out(#[case] env: Env) {
     let _holder = env.rival.hold_in_background();

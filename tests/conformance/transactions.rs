@@ -29,7 +29,9 @@ enum Kind {
 #[template]
 #[rstest]
 #[case::mutex(Kind::Mutex)]
+#[ignore = "long level"]
 #[case::multi_mutex(Kind::Multi)]
+#[ignore = "long level"]
 #[case::rw_lock_write(Kind::Write)]
 #[ignore = "long level"]
 #[case::job(Kind::Job)]
@@ -296,6 +298,7 @@ mod standalone {
     }
 
     #[test]
+    #[ignore = "long level"]
     fn stale_holder_changes_nothing_with_a_pipeline_that_resembles_a_read() {
         for pipeline in [
             pipe().get(DATA).incr(DATA, 1),
@@ -397,8 +400,11 @@ mod standalone {
     }
 
     #[rstest]
+    #[ignore = "long level"]
     #[case::first_probe_works(DelayReply(ms(0)))]
+    #[ignore = "long level"]
     #[case::first_probe_is_cut(DisconnectBeforeReply)]
+    #[ignore = "long level"]
     #[case::first_probe_is_rejected(loading_error())]
     fn nothing_is_written_behind_a_proxy_that_ignores_watch(#[case] fault: Action) -> TestResult {
         let (server, client) = start(TTL);
@@ -536,6 +542,7 @@ mod standalone {
     }
 
     #[apply(guard_types)]
+    #[ignore = "long level"]
     fn retries_stop_if_renewals_abort_every_attempt(kind: Kind) {
         let (server, client) = start(secs(3));
         let guard = kind.lock(&client);
@@ -633,6 +640,7 @@ mod standalone {
     }
 
     #[test]
+    #[ignore = "long level"]
     fn late_exec_cannot_commit_under_the_next_local_thread() {
         let server = ProxiedServer::start();
         let builder = server.builder().io_timeout(secs(1)).local_handoff(secs(10));
@@ -747,6 +755,7 @@ mod standalone {
 
     /// Puts the lock's name in place of each `_`, and asks the server whether that makes it a key.
     #[test]
+    #[ignore = "long level"]
     fn keys_are_told_from_values_as_the_server_does() {
         let commands = "SET _ _, hset _ _ _, ECHO _, PUBLISH _ _, KEYS _, DEL _ _ _, UNLINK _ _, \
             EXISTS _ _, TOUCH _ _, MGET _ _, MSET _ _ _ _, MSETNX _ _ _ _, RENAME _ _, \

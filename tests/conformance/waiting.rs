@@ -64,6 +64,7 @@ fn wait_can_outlast_the_ttl(env: Env) -> TestResult {
 }
 
 #[apply(standalone_locks)]
+#[ignore = "long level"]
 fn dead_waiter_is_pruned(env: Env, #[values(0, 1)] position: usize) -> TestResult {
     let holder = env.rival.lock()?;
     let size = |command, suffix| {

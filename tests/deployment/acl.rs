@@ -104,6 +104,7 @@ fn documented_permissions_are_sufficient() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn only_the_inspection_of_a_crowd_needs_the_commands_that_count() -> TestResult {
     let (server, url) = start("");
     let semaphore = client(&url).semaphore("job", 100);
@@ -154,6 +155,7 @@ fn shared_value_needs_no_channels() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn each_documented_permission_is_necessary() {
     // Without these, waiters fall back to polling.
     let is_required = |command: &&str| !["publish", "subscribe"].contains(command);

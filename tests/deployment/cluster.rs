@@ -13,6 +13,7 @@ pub(crate) fn nodes_with(cluster: &ClusterFixture, key: &str) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "long level"]
 fn locks_and_notifications_are_routed_by_slot() -> TestResult {
     let cluster = ClusterFixture::start(3, 0);
     let builder = cluster.builder();
@@ -38,6 +39,7 @@ fn locks_and_notifications_are_routed_by_slot() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn unresponsive_shard_does_not_defer_releases_on_another() -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     for node in &cluster.nodes {
@@ -181,6 +183,7 @@ fn multi_mutex_spans_shards() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn multi_mutex_gives_up_when_one_shard_is_down() -> TestResult {
     let cluster = ClusterFixture::start(3, 0);
     for node in &cluster.nodes {
@@ -198,6 +201,7 @@ fn multi_mutex_gives_up_when_one_shard_is_down() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn waiter_is_notified_while_another_primary_is_frozen() -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     for node in &cluster.nodes {

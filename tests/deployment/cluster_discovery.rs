@@ -141,6 +141,7 @@ fn prepare_calls(builder: &ClientBuilder, tag: &str) -> Result<Vec<(&'static str
 #[rstest]
 #[case::dead(Server::kill)]
 #[case::frozen(Server::pause)]
+#[ignore = "long level"]
 fn first_call_of_every_kind_succeeds_after_a_failover(
     #[case] fault: fn(&Server) -> Result<()>,
 ) -> TestResult {
@@ -183,6 +184,7 @@ fn first_call_of_every_kind_succeeds_after_a_failover(
 
 /// A manual failover can finish while the old primary still counts as responsive.
 #[test]
+#[ignore = "long level"]
 fn request_is_retried_if_its_primary_has_just_been_replaced() -> TestResult {
     let cluster = ClusterFixture::start(1, 1);
     set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);
@@ -257,6 +259,7 @@ fn leader_that_only_renews_survives_the_replacement_of_every_node() -> TestResul
 }
 
 #[test]
+#[ignore = "long level"]
 fn idle_client_ignores_another_cluster_at_the_address_of_a_dead_primary() -> TestResult {
     let cluster = ClusterFixture::start(1, 1);
     let (old, new) = (&cluster.nodes[0], &cluster.nodes[1]);
@@ -292,6 +295,7 @@ fn idle_client_ignores_another_cluster_at_the_address_of_a_dead_primary() -> Tes
 }
 
 #[test]
+#[ignore = "long level"]
 fn idle_client_ignores_another_cluster_at_the_address_of_a_primary_without_replicas() -> TestResult
 {
     let cluster = ClusterFixture::start(2, 0);
@@ -308,6 +312,7 @@ fn idle_client_ignores_another_cluster_at_the_address_of_a_primary_without_repli
 }
 
 #[test]
+#[ignore = "long level"]
 fn seed_that_missed_a_failover_does_not_send_a_client_to_the_old_primary() -> TestResult {
     let cluster = ClusterFixture::start(1, 2);
     let [old, stale, new] = [0, 1, 2].map(|index| &cluster.nodes[index]);
@@ -326,6 +331,7 @@ fn seed_that_missed_a_failover_does_not_send_a_client_to_the_old_primary() -> Te
 #[rstest]
 #[case::rejected(loading_error())]
 #[case::unanswered(Action::DropRequest)]
+#[ignore = "long level"]
 fn renewals_and_releases_do_not_depend_on_a_refresh(#[case] action: Action) -> TestResult {
     let cluster = ClusterFixture::start(1, 0);
     let client = cluster.builder().ttl(secs(6)).build()?;
@@ -341,6 +347,7 @@ fn renewals_and_releases_do_not_depend_on_a_refresh(#[case] action: Action) -> T
 }
 
 #[test]
+#[ignore = "long level"]
 fn busy_threads_do_not_wait_for_the_refresh_of_another() {
     let cluster = ClusterFixture::start(1, 0);
     let proxy = &cluster.nodes[0].proxy;
@@ -373,6 +380,7 @@ fn busy_threads_do_not_wait_for_the_refresh_of_another() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn process_without_threads_follows_a_failover() -> TestResult {
     let cluster = ClusterFixture::start(1, 1);
     let (old, new) = (&cluster.nodes[0], &cluster.nodes[1]);

@@ -115,10 +115,15 @@ fn primary_that_wakes_up_with_an_old_epoch_does_not_grant_a_held_lock() -> TestR
 /// The client knows epoch 5, and then each seed claims to be the primary.
 #[rstest]
 #[case::current_over_behind(&[(Up, 4), (Up, 4), (Up, 4), (Up, 5)], 3)]
+#[ignore = "long level"]
 #[case::up_over_two_that_are_down(&[(Down, 5), (Down, 5), (Up, 5)], 2)]
+#[ignore = "long level"]
 #[case::up_over_outdated_witnesses(&[(Down, 4), (Down, 4), (Down, 4), (Up, 5)], 3)]
+#[ignore = "long level"]
 #[case::behind_over_down(&[(Down, 9), (Up, 4)], 1)]
+#[ignore = "long level"]
 #[case::highest_epoch(&[(Down, 6), (Down, 8), (Down, 7)], 1)]
+#[ignore = "long level"]
 #[case::ours_over_strangers(&[(Stranger, 9), (Down, 4), (Stranger, 9)], 1)]
 fn client_believes_the_best_report(
     #[case] reports: &[(State, u64)],

@@ -251,6 +251,7 @@ fn unix_socket_is_supported() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn custom_pool_is_used() -> TestResult {
     let server = Server::start()?;
     let pool = r2d2::Pool::builder().max_size(2).min_idle(Some(0));

@@ -45,6 +45,7 @@ fn disconnect_clients(server: &Server) {
 #[case::multiplexed(|_: &Client, lease: &Lease| {
     renew(lease).is_err_and(|error| error.kind() == ErrorKind::Lost)
 })]
+#[ignore = "long level"]
 fn socket_is_dropped_once_a_slow_lookup_no_longer_lists_it(
     #[case] reaches_new_server: fn(&Client, &Lease) -> bool,
 ) {
@@ -70,6 +71,7 @@ fn socket_is_dropped_once_a_slow_lookup_no_longer_lists_it(
 
 #[rstest]
 #[case::direct(|client: &Client, _: &Lease| client.ping().map(drop))]
+#[ignore = "long level"]
 #[case::multiplexed(|_: &Client, lease: &Lease| renew(lease))]
 fn last_answer_outlasts_failing_dns_but_not_a_deleted_name(
     #[case] request: fn(&Client, &Lease) -> leasehold::Result<()>,
@@ -102,6 +104,7 @@ fn last_answer_outlasts_failing_dns_but_not_a_deleted_name(
 }
 
 #[test]
+#[ignore = "long level"]
 fn timeouts_apply_while_the_backlog_of_a_unix_socket_is_full() -> TestResult {
     let server = Server::start_with(["--tcp-backlog", "1"])?;
     let url = format!("redis+unix://{}", server.unix_socket().unwrap().display());
@@ -134,6 +137,7 @@ fn timeouts_apply_while_the_backlog_of_a_unix_socket_is_full() -> TestResult {
 
 /// The server answers a corrupted record with the fatal alert `BadRecordMac`.
 #[rstest]
+#[ignore = "long level"]
 fn tls_alert_on_a_working_socket_is_a_disconnect(
     #[values("acquire", "renew", "release")] request: &str,
 ) {
@@ -161,6 +165,7 @@ fn tls_alert_on_a_working_socket_is_a_disconnect(
 }
 
 #[test]
+#[ignore = "long level"]
 fn new_cluster_client_gets_past_addresses_without_slots() {
     with_fake_dns(|| -> TestResult {
         let cluster = ClusterFixture::start(1, 0);

@@ -31,9 +31,13 @@ fn assert_refused<T: std::fmt::Debug>(result: leasehold::Result<T>) {
 
 #[rstest]
 #[case::standalone(Standalone::with_args(EVICTING))]
+#[ignore = "long level"]
 #[case::replicated(Replicated::with_args(EVICTING))]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel::with_args(EVICTING))]
+#[ignore = "long level"]
 #[case::cluster(Cluster::with_args(EVICTING))]
+#[ignore = "long level"]
 #[case::redlock(Redlock::with_args(EVICTING))]
 fn acquire_is_refused_until_the_policy_is_corrected<T: Topology>(#[case] servers: T) -> TestResult {
     let client = client_with_long_timeouts(servers.builder());

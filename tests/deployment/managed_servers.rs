@@ -83,6 +83,7 @@ fn compile_slow_network() -> TestResult<(tempfile::TempDir, std::path::PathBuf)>
 /// See <https://github.com/go-redsync/redsync/issues/83>.
 #[test]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[ignore = "long level"]
 fn host_with_six_slow_addresses_connects_and_dns_is_bounded() -> TestResult {
     let (_directory, library) = compile_slow_network()?;
     let node = ProxiedServer::start();
@@ -109,6 +110,7 @@ entry_point!(connect_slowly);
 
 #[test]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[ignore = "long level"]
 fn holder_does_not_fall_back_to_a_server_whose_name_has_moved() -> TestResult {
     let (directory, library) = compile_slow_network()?;
     let (node, moved) = (ProxiedServer::start(), directory.path().join("moved"));

@@ -51,6 +51,7 @@ fn concurrent_transactions(redis: &ProxiedServer, client: &Client, expected: usi
 #[case::large(5000, unchanged, 32)]
 #[case::almost_large(4999, unchanged, 8)]
 #[case::explicit_size(10_000, |builder: ClientBuilder| builder.pool_size(8), 8)]
+#[ignore = "long level"]
 fn transactions_use_the_connections_that_the_server_has_room_for(
     #[case] limit: u32,
     #[case] configure: fn(ClientBuilder) -> ClientBuilder,
@@ -66,6 +67,7 @@ fn transactions_use_the_connections_that_the_server_has_room_for(
 
 #[rstest]
 #[case::small("CONFIG SET maxclients 100")]
+#[ignore = "long level"]
 #[case::unknown("ACL SETUSER default -info")]
 fn small_or_unknown_limit_keeps_eight_connections(#[case] setup: &str) {
     let redis = ProxiedServer::start();
@@ -76,6 +78,7 @@ fn small_or_unknown_limit_keeps_eight_connections(#[case] setup: &str) {
 }
 
 #[test]
+#[ignore = "long level"]
 fn limit_is_asked_for_once_the_pool_is_busy_if_eviction_is_allowed() {
     let redis = server_with_limit(10_000);
     let client = client_with_long_timeouts(redis.builder().allow_eviction(true));
@@ -84,6 +87,7 @@ fn limit_is_asked_for_once_the_pool_is_busy_if_eviction_is_allowed() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn locking_alone_keeps_eight_connections() {
     let redis = server_with_limit(10_000);
     redis.proxy.set_latency(ms(5));

@@ -50,6 +50,7 @@ fn with_peer(test: impl FnOnce(&Server, AnyLock, Peer) -> TestResult) {
 }
 
 #[test]
+#[ignore = "long level"]
 fn redis_py_excludes_leasehold() {
     with_peer(|_, mutex, mut peer| {
         assert_eq!(peer.call("try_lock 60"), "acquired");
@@ -76,6 +77,7 @@ fn leasehold_excludes_redis_py() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn expired_holder_cannot_release_its_successor() {
     with_peer(|_, mutex, mut peer| {
         assert_eq!(peer.call("try_lock 0.9"), "acquired");
@@ -87,6 +89,7 @@ fn expired_holder_cannot_release_its_successor() {
 
 /// A lock without a TTL is indistinguishable from application data.
 #[test]
+#[ignore = "long level"]
 fn lock_without_a_ttl_is_a_key_conflict() {
     with_peer(|_, mutex, mut peer| {
         assert_eq!(peer.call("try_lock"), "acquired");
@@ -99,6 +102,7 @@ fn lock_without_a_ttl_is_a_key_conflict() {
 
 /// Two clients of each library alternate, so that neither library finishes before the other starts.
 #[test]
+#[ignore = "long level"]
 fn shared_counter_loses_no_increment() {
     with_peer(|server, mutex, peer| {
         server.query::<()>("SET counter 0");

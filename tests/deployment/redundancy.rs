@@ -146,6 +146,7 @@ fn names() -> Names {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::frozen(Fault::Frozen, 0)]
 #[ignore = "long level"]
 #[case::killed(Fault::Killed, 1)]
@@ -161,6 +162,7 @@ fn redlock_hides_a_node(#[case] fault: Fault, #[case] node: usize) -> TestResult
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::frozen(Fault::Frozen, 0)]
 #[ignore = "long level"]
 #[case::killed(Fault::Killed, 1)]
@@ -188,6 +190,7 @@ fn sentinel_hides_the_replica(
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::frozen(Fault::Frozen, 0)]
 #[ignore = "long level"]
 #[case::killed(Fault::Killed, 1)]

@@ -68,6 +68,7 @@ fn at_stages(stages: &[Moved], test: impl Fn(Client, Slot<'_>) -> TestResult) ->
 }
 
 #[test]
+#[ignore = "long level"]
 fn holders_and_waiters_follow_the_slot() -> TestResult {
     at_stages(&[Moved::Both], |other, slot| {
         try_each(LockType::ALL, |kind| {
@@ -86,6 +87,7 @@ fn holders_and_waiters_follow_the_slot() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn split_keys_are_renewed_and_released() -> TestResult {
     at_stages(&[Moved::Lock, Moved::Record], |client, slot| {
         let names = [slot.name.to_owned(), format!("{{{}}}sibling", slot.name)];
@@ -105,6 +107,7 @@ fn split_keys_are_renewed_and_released() -> TestResult {
 /// Pruning deletes the queue, and the server aborts a script that reads a missing key.
 #[rstest]
 #[case::mutex(LockType::Mutex, "lh")]
+#[ignore = "long level"]
 #[case::rw_lock(LockType::Write, "lh:rw")]
 fn release_survives_a_dead_waiter(#[case] kind: LockType, #[case] infix: &str) -> TestResult {
     at_stages(&[Moved::Nothing], |client, slot| {
@@ -154,6 +157,7 @@ fn clean_release_is_recorded() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn panic_is_recorded() -> TestResult {
     at_stages(&STAGES, |client, slot| {
         let guard = client.mutex(slot.name).lock()?;
@@ -170,6 +174,7 @@ fn panic_is_recorded() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn release_starts_the_cooldown() -> TestResult {
     at_stages(&STAGES, |client, slot| {
         let mutex = client
@@ -218,6 +223,7 @@ fn interrupted_release_is_unconfirmed_after_a_redirect() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn completion_is_stored() -> TestResult {
     at_stages(&STAGES, |client, slot| {
         let job = client.job(slot.name);
@@ -232,6 +238,7 @@ fn completion_is_stored() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn failure_is_recorded_in_the_history() -> TestResult {
     at_stages(&STAGES, |client, slot| {
         let job = client.job(slot.name).every(secs(3600));
@@ -247,6 +254,7 @@ fn failure_is_recorded_in_the_history() -> TestResult {
 
 /// The completion is stored, but the release is interrupted and retried after the migration.
 #[test]
+#[ignore = "long level"]
 fn resumed_completion_is_not_stored_twice() -> TestResult {
     at_stages(&[Moved::Nothing], |client, slot| {
         let (source, target) = (&slot.cluster.nodes[0], &slot.cluster.nodes[1]);
@@ -278,6 +286,7 @@ fn resumed_completion_is_not_stored_twice() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn late_completion_survives_a_migration() -> TestResult {
     at_stages(&[Moved::Nothing], |client, slot| {
         let job = client.job(slot.name).with_ttl(secs(3));
@@ -292,6 +301,7 @@ fn late_completion_survives_a_migration() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn late_completion_is_accepted_only_if_nobody_intervened() -> TestResult {
     #[derive(Debug, PartialEq)]
     enum Rival {
@@ -337,6 +347,7 @@ fn late_completion_is_accepted_only_if_nobody_intervened() -> TestResult {
 
 /// `ASKING` applies only to the next command on its connection.
 #[test]
+#[ignore = "long level"]
 fn redirected_requests_get_a_connection_to_themselves_when_the_pool_is_exhausted() -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     let client = client_with_long_timeouts(cluster.builder().pool_size(1));
@@ -362,6 +373,7 @@ fn redirected_requests_get_a_connection_to_themselves_when_the_pool_is_exhausted
 
 /// With replicas, a query also writes a probe, whose key is missing and so is redirected.
 #[test]
+#[ignore = "long level"]
 fn query_waits_for_the_migration_and_is_applied_once() -> TestResult {
     let cluster = ClusterFixture::start(2, 1);
     let client = client_with_long_timeouts(cluster.builder());

@@ -68,6 +68,7 @@ fn paused_server_is_unresponsive_until_resumed() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn restart_keeps_the_address_and_arguments_but_no_data() -> TestResult {
     let server = Server::start_with(["--maxmemory", "5000000"])?;
     let (port, pid, socket) = (server.port(), server.pid(), server.unix_socket());

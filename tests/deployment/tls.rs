@@ -16,6 +16,7 @@ fn trusting(ca: &CertificateAuthority, url: &str) -> ClientBuilder {
 }
 
 #[test]
+#[ignore = "long level"]
 fn renewals_and_handoffs_work() -> TestResult {
     let (ca, server) = start(false);
     renew_and_hand_off(trusting(&ca, &server.url()))
@@ -38,6 +39,7 @@ fn distant_server_is_reached_with_the_default_timeouts() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn client_certificate_is_presented() -> TestResult {
     let (ca, server) = start(true);
     let anonymous = || trusting(&ca, &server.url());

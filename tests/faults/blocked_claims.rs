@@ -38,8 +38,11 @@ fn stop_at_block<T>(proxy: &Proxy, start: impl FnOnce() -> T) -> (T, Sender<()>)
 
 #[rstest]
 #[case::standalone(PhantomData::<Standalone>)]
+#[ignore = "long level"]
 #[case::replicated(PhantomData::<Replicated>)]
+#[ignore = "long level"]
 #[case::sentinel(PhantomData::<Sentinel>)]
+#[ignore = "long level"]
 #[case::cluster(PhantomData::<Cluster>)]
 fn release_grants_the_lock_without_another_request<T: Topology>(
     #[case] _topology: PhantomData<T>,
@@ -252,8 +255,11 @@ fn local_handoff_window_counts_from_the_reply() -> TestResult {
 
 #[rstest]
 #[case::fixed_lease(fixed_lease(LONG_TTL), secs(60))]
+#[ignore = "long level"]
 #[case::max_hold(max_hold(LONG_TTL), secs(60))]
+#[ignore = "long level"]
 #[case::short_ttl(LockOptions::new().ttl(secs(6)), secs(60))]
+#[ignore = "long level"]
 #[case::short_io_timeout(LockOptions::new(), ms(1100))]
 fn waiter_without_time_to_spare_does_not_block(
     #[case] options: LockOptions,
@@ -273,6 +279,7 @@ fn waiter_without_time_to_spare_does_not_block(
 }
 
 #[test]
+#[ignore = "long level"]
 fn waiter_blocks_only_if_its_timeout_is_longer_than_a_block() {
     let redis = ProxiedServer::start();
     let (_holder, client) = (hold_job(&redis), remote_client(&redis));
@@ -335,6 +342,7 @@ fn overshoot_is_not_an_outage_and_keeps_the_queue_position() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn blocked_claims_do_not_delay_a_hundred_other_locks() -> TestResult {
     let redis = ProxiedServer::start();
     redis.proxy.set_latency(ms(2));
@@ -455,8 +463,11 @@ fn claim_is_resent_without_blocking_after_a_redirect() -> TestResult {
 
 #[rstest]
 #[case::blpop_denied("-blpop", &[])]
+#[ignore = "long level"]
 #[case::push_denied("-rpush", &[])]
+#[ignore = "long level"]
 #[case::blpop_unsupported("+@all", &["--rename-command", "BLPOP", "hidden"])]
+#[ignore = "long level"]
 #[case::push_unsupported("+@all", &["--rename-command", "RPUSH", "hidden"])]
 fn waiter_stops_blocking_if_the_server_does_not_allow_it(
     #[case] permissions: &str,

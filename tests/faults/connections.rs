@@ -17,6 +17,7 @@ const IDLE: Duration = ms(1100);
 #[case::sentinel(PhantomData::<Sentinel>)]
 #[ignore = "long level"]
 #[case::cluster(PhantomData::<Cluster>)]
+#[ignore = "long level"]
 #[case::redlock(PhantomData::<Redlock>)]
 fn topologies<T: Topology>(#[case] _topology: PhantomData<T>) {}
 
@@ -51,6 +52,7 @@ fn unlock_on_a_stale_connection_reports_the_loss<T: Topology>(#[case] _topology:
 #[case::standalone(PhantomData::<Standalone>)]
 #[case::sentinel(PhantomData::<Sentinel>)]
 #[case::cluster(PhantomData::<Cluster>)]
+#[ignore = "long level"]
 fn fifo_survives_a_server_idle_timeout<T: Topology>(#[case] _topology: PhantomData<T>) {
     for_each_script_set::<T>(|servers, kind| {
         let raw = || servers.connection();
@@ -140,6 +142,7 @@ fn interrupted_forget_is_indeterminate() -> TestResult {
 }
 
 #[apply(topologies)]
+#[ignore = "long level"]
 fn rollback_needs_no_reply<T: Topology>(#[case] _topology: PhantomData<T>) {
     for_each_script_set::<T>(|servers, kind| {
         // Only the acquire script is cached.
@@ -190,6 +193,7 @@ fn rollback_on_an_idle_connection_sends_no_ping() {
 /// That request and its rollback share 800 ms after the timeout, which a unit test of the waiter
 /// checks. The link leaves a slow machine most of that time.
 #[rstest]
+#[ignore = "long level"]
 fn timed_out_waits_keep_their_connections_on_a_slow_link(#[values(30, 375)] timeout: u64) {
     let redis = ProxiedServer::start();
     let link = &redis.proxy;

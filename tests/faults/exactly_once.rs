@@ -32,6 +32,7 @@ fn commit_under_a_multi_mutex(client: &Client, item: &str) -> Result<()> {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::standalone(Standalone::start())]
 #[ignore = "long level"]
 #[case::sentinel(Sentinel::start())]
@@ -92,7 +93,9 @@ fn lease_that_expires_while_unlock_joins_the_watchdog_was_not_lost() -> TestResu
 
 #[rstest]
 #[case::standalone(Standalone::start())]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel::start())]
+#[ignore = "long level"]
 #[case::cluster(Cluster::start())]
 fn cancelled_client_stops_waiting_for_a_commit(#[case] servers: impl Topology) -> TestResult {
     let token = CancellationToken::new();
@@ -124,7 +127,9 @@ fn cancelled_client_stops_waiting_for_a_commit(#[case] servers: impl Topology) -
 
 #[rstest]
 #[case::standalone(Standalone::start())]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel::start())]
+#[ignore = "long level"]
 #[case::cluster(Cluster::start())]
 fn error_from_a_proxy_that_forwarded_the_exec_is_indeterminate(
     #[case] servers: impl Topology,

@@ -48,6 +48,7 @@ fn process_paused_past_its_ttl_has_lost_the_lock() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn exit_abandons_held_locks() -> TestResult {
     let redis = ProxiedServer::start();
     let mut child = Child::builder(holder).arg(redis.spec()).arg(6).spawn();
@@ -157,6 +158,7 @@ fn contend_with_five_thousand_threads() -> TestResult {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "requires Linux resource limits")]
+#[ignore = "long level"]
 fn locks_are_renewed_without_free_file_descriptors() {
     isolated(|| -> TestResult {
         let server = Server::start()?;

@@ -142,8 +142,11 @@ fn concurrent_extends_agree_with_the_server() -> TestResult {
 #[rstest]
 // A key that has vanished comes back as a protective cooldown.
 #[case::deleted(&["DEL job"], "string")]
+#[ignore = "long level"]
 #[case::renamed(&["RENAME job other"], "string")]
+#[ignore = "long level"]
 #[case::overwritten(&["SET job other PX 600000"], "string")]
+#[ignore = "long level"]
 #[case::retyped(&["RPUSH list data", "RENAME list job"], "list")]
 fn revocation_is_final(#[case] commands: &[&str], #[case] key_type: &str) -> TestResult {
     let redis = ProxiedServer::start();

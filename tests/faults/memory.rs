@@ -17,8 +17,8 @@ fn lock_order(client: &Client, number: usize) {
 
 /// A slow machine locks fewer names, so the limits are relative to the rate that it achieves.
 #[test]
-#[ignore = "takes four minutes"]
-fn serial_memory_levels_off_at_a_thousand_new_names_a_second() -> TestResult {
+#[ignore = "takes four minutes, and needs a quiet machine"]
+fn serial_quiet_memory_levels_off_at_a_thousand_new_names_a_second() -> TestResult {
     let server = Server::start()?;
     let client = client_with_long_timeouts(Client::builder().url(server.url()));
     lock_order(&client, 0);

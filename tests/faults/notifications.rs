@@ -30,6 +30,7 @@ fn closed_subscription_is_restored() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn idle_subscription_is_kept_while_it_answers_pings() -> TestResult {
     let redis = ProxiedServer::start();
     let holder = hold_job(&redis);
@@ -43,6 +44,7 @@ fn idle_subscription_is_kept_while_it_answers_pings() -> TestResult {
 
 /// A firewall may drop an idle connection without closing it.
 #[test]
+#[ignore = "long level"]
 fn unresponsive_subscription_is_replaced() -> TestResult {
     let redis = ProxiedServer::start();
     let holder = hold_job(&redis);
@@ -95,6 +97,7 @@ fn waiter_that_cannot_subscribe_polls_faster() -> TestResult {
 
 /// In python-redis-lock, each wakeup restarted the timeout.
 #[test]
+#[ignore = "long level"]
 fn spurious_notifications_neither_grant_the_lock_nor_extend_the_wait() -> TestResult {
     let redis = ProxiedServer::start();
     let holder = hold_job(&redis);

@@ -10,7 +10,9 @@ const MAX_CLIENTS: &str = "-ERR max number of clients reached";
 
 #[rstest]
 #[case::acl(reply_with("-NOPERM No permissions to access a channel"))]
+#[ignore = "long level"]
 #[case::max_clients(reply_with(MAX_CLIENTS))]
+#[ignore = "long level"]
 #[case::proxy_without_pubsub(DisconnectBeforeRequest)]
 fn refused_subscription_is_retried_with_backoff(#[case] refusal: Action) -> TestResult {
     let redis = ProxiedServer::start();
@@ -78,6 +80,7 @@ fn custom_pool_connects_once_with_a_wrong_password() -> TestResult {
 #[rstest]
 #[case::password("-NOAUTH Authentication required.")]
 #[case::max_clients(MAX_CLIENTS)]
+#[ignore = "long level"]
 fn redlock_node_that_refuses_the_client_is_not_dialed_for_every_lock(
     #[case] refusal: &str,
     // Requests pile up for a distant node, so that some are discarded instead of being resent.

@@ -15,6 +15,7 @@ enum Refusal {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::standalone(Standalone::start())]
 #[ignore = "long level"]
 #[case::replicated(Replicated::start())]
@@ -45,6 +46,7 @@ fn lock_is_renewed_on_the_connection_that_acquired_it(
 
 /// A proxy at its connection limit accepts connections, but does not serve them.
 #[test]
+#[ignore = "long level"]
 fn lock_is_renewed_although_new_connections_hang() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client_with_ttl(secs(9));

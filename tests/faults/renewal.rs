@@ -6,6 +6,7 @@ use crate::faults::util::*;
 
 /// See <https://github.com/redisson/redisson/issues/775>.
 #[test]
+#[ignore = "long level"]
 fn failed_renewals_are_retried() {
     let errors = [
         "-BUSY Redis is busy running a script.",
@@ -44,6 +45,7 @@ fn failed_renewals_are_retried() {
 
 /// Two of the longer I/O timeouts would use up the rest of the lease.
 #[rstest]
+#[ignore = "long level"]
 #[case::default_timeout(2)]
 #[ignore = "long level"]
 #[case::long_timeout(6)]
@@ -104,6 +106,7 @@ fn hundreds_of_locks_survive_a_partition() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn watchdog_neither_renews_early_nor_retries_without_backoff() -> TestResult {
     let redis = ProxiedServer::start();
     let (client, start) = (redis.client_with_ttl(LONG_TTL), Instant::now());
@@ -119,6 +122,7 @@ fn watchdog_neither_renews_early_nor_retries_without_backoff() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn watchdog_waits_for_a_connection_but_not_past_the_deadline() -> TestResult {
     let redis = ProxiedServer::start();
     let (client, _first) = with_stalled_renewals(&redis);

@@ -40,6 +40,7 @@ fn complete_twice(
 /// The server could refuse a second copy, although it has recorded the first.
 #[rstest]
 #[case::sentinel(Sentinel::start())]
+#[ignore = "long level"]
 #[case::cluster(Cluster::start())]
 fn completion_is_not_sent_again_after_a_stall(#[case] servers: impl Topology) -> TestResult {
     let client = servers.builder().ttl(HOUR).io_timeout(TIMEOUT).build()?;

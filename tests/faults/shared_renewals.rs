@@ -62,6 +62,7 @@ fn hold_locks(deployment: Deployment, count: usize, link: Duration, ttl: Duratio
 
 /// One request at a time could renew 30 of these locks.
 #[rstest]
+#[ignore = "long level"]
 #[case::standalone(Deployment::Standalone)]
 #[ignore = "long level"]
 #[case::replicated(Deployment::Replicated)]
@@ -72,8 +73,8 @@ fn renewals_keep_up_on_a_slow_link(#[case] deployment: Deployment) {
 }
 
 #[rstest]
-#[ignore = "takes two minutes and 5,000 threads"]
-fn serial_five_thousand_locks_outlast_three_default_ttls(
+#[ignore = "takes two minutes, and needs a quiet machine"]
+fn serial_quiet_five_thousand_locks_outlast_three_default_ttls(
     #[values(Deployment::Standalone, Deployment::Replicated, Deployment::Redlock)]
     deployment: Deployment,
 ) {
@@ -127,6 +128,7 @@ fn unsent_renewal_is_discarded_when_its_guard_is_dropped() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn dead_connection_does_not_cost_a_short_lease_its_lock() -> TestResult {
     let redis = ProxiedServer::start();
     let client = client_with_long_timeouts(redis.builder());

@@ -92,6 +92,7 @@ entry_point!(cycle_under_signals);
 
 /// Set `LEASEHOLD_SIGNAL_CYCLES` for a longer run.
 #[rstest]
+#[ignore = "long level"]
 #[case::tcp(Transport::Tcp)]
 #[ignore = "long level"]
 #[case::tls(Transport::Tls)]
@@ -125,6 +126,7 @@ fn no_request_fails_under_signals_and_subprocesses(#[case] transport: Transport)
 #[case::sentinel(Sentinel::start as fn() -> _)]
 #[case::cluster((|| Cluster::with_args([])) as fn() -> _)]
 #[case::redlock(Redlock::start as fn() -> _)]
+#[ignore = "long level"]
 fn slow_replies_are_awaited_across_signals<T: Topology>(#[case] start: fn() -> T) {
     isolated(|| -> TestResult {
         let servers = start();

@@ -57,7 +57,7 @@ fn assert_fails_at_deadline(client: &Client, name: &str, timeout: Duration) -> E
 
 /// Injects `fault` once the client is queued, and returns the error that ends its wait.
 fn time_out_after(fault: Fault, redis: &ProxiedServer, client: Client) -> Error {
-    let waiter = thread::spawn(move || assert_fails_at_deadline(&client, "job", LONG_WAIT));
+    let waiter = spawn_timed(move || assert_fails_at_deadline(&client, "job", LONG_WAIT));
     eventually("the waiter is queued", || queue_len(redis) > 0);
     fault.inject(redis);
     join_thread(waiter)
@@ -78,11 +78,17 @@ fn unresponsive_nodes(server: &Server) -> [Proxy; 4] {
 /// See <https://github.com/redisson/redisson/issues/543>.
 #[rstest]
 #[case::killed(Fault::Killed)]
+#[ignore = "long level"]
 #[case::paused(Fault::Paused)]
+#[ignore = "long level"]
 #[case::refused(Fault::Refused)]
+#[ignore = "long level"]
 #[case::black_hole(Fault::BlackHole)]
+#[ignore = "long level"]
 #[case::stalled_subscribe(Fault::NoReplyToCommand("SUBSCRIBE"))]
+#[ignore = "long level"]
 #[case::stalled_acquire(Fault::NoReplyToScript("acquire"))]
+#[ignore = "long level"]
 #[case::stalled_dequeue(Fault::NoReplyToScript("rollback"))]
 fn timeout_holds_despite_a_fault(#[case] fault: Fault, #[values(false, true)] mid_wait: bool) {
     let redis = ProxiedServer::start();
@@ -118,6 +124,7 @@ fn timeout_holds_for_threads_that_share_a_connection(
 
 #[rstest]
 #[case::killed(Fault::Killed)]
+#[ignore = "long level"]
 #[case::paused(Fault::Paused)]
 fn timeout_reports_an_outage_that_began_mid_wait(#[case] fault: Fault) -> TestResult {
     let redis = ProxiedServer::start();
@@ -166,7 +173,7 @@ fn request_cut_short_after_a_local_wait_is_an_outage() -> TestResult {
         .lock()?;
     let acquire = redis.proxy.always(is_acquire, DropRequest);
     let clone = client.clone();
-    let waiter = thread::spawn(move || assert_fails_at_deadline(&clone, "job", LONG_WAIT));
+    let waiter = spawn_timed(move || assert_fails_at_deadline(&clone, "job", LONG_WAIT));
     eventually("the waiter is queued", || queued(&client) == 1);
     guard.unlock()?;
     assert!(acquire.wait_hit(TIMEOUT));
@@ -197,6 +204,7 @@ fn deadline_covers_authentication() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn deadline_covers_pool_checkout() -> TestResult {
     let redis = ProxiedServer::start();
     let manager = ConnectionManager::open(redis.proxy.url())?;
@@ -211,6 +219,7 @@ fn deadline_covers_pool_checkout() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn deadline_covers_sentinel_discovery() {
     let redis = ProxiedServer::start();
     let sentinel = start_sentinel(redis.proxy.port(), 1, 60_000);
@@ -223,6 +232,7 @@ fn deadline_covers_sentinel_discovery() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn deadline_covers_slot_refresh() {
     let cluster = ClusterFixture::start(1, 0);
     let node = &cluster.nodes[0];
@@ -234,6 +244,7 @@ fn deadline_covers_slot_refresh() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn zero_timeout_makes_one_full_attempt() -> TestResult {
     let redis = ProxiedServer::start();
     redis.proxy.always(any_request, DelayReply(ms(150)));
@@ -263,6 +274,7 @@ fn failed_acquires_are_retried_with_backoff() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn only_an_explicit_timeout_outlasts_the_outage_limit() -> TestResult {
     let redis = ProxiedServer::start();
     let client = redis.client_with_ttl(secs(3));
@@ -287,6 +299,7 @@ fn only_an_explicit_timeout_outlasts_the_outage_limit() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn locally_queued_threads_reach_the_outage_limit_together() -> TestResult {
     let redis = ProxiedServer::start();
     let builder = redis.builder().local_handoff(Duration::ZERO);
@@ -303,6 +316,7 @@ fn locally_queued_threads_reach_the_outage_limit_together() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn promotion_does_not_restart_the_outage_limit() {
     let redis = ProxiedServer::start();
     let client = redis.client_with_ttl(secs(1));
@@ -316,6 +330,7 @@ fn promotion_does_not_restart_the_outage_limit() {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::outage_limit(Wait::default(), OUTAGE_LIMIT + secs(1))]
 #[case::timeout(Wait::for_duration(SHORT_WAIT), SHORT_WAIT)]
 fn locally_queued_thread_keeps_its_own_limit(#[case] wait: Wait, #[case] limit: Duration) {
@@ -328,7 +343,7 @@ fn locally_queued_thread_keeps_its_own_limit(#[case] wait: Wait, #[case] limit: 
     assert!(outage.wait_hits(4, TIMEOUT));
     // Spawning can take a second in a busy process, so the thread measures its own call.
     let mutex = client.mutex("job");
-    let queued = thread::spawn(move || roughly_within(limit, || mutex.lock_with(wait).map(drop)));
+    let queued = spawn_timed(move || roughly_within(limit, || mutex.lock_with(wait).map(drop)));
     assert_err(join_thread(queued), Unavailable);
     token.cancel();
     assert_err(join_thread(head), Cancelled);
@@ -353,6 +368,7 @@ fn cancellation_ends_a_wait_on_an_unresponsive_server() -> TestResult {
 #[rstest]
 #[case::max_hold(max_hold(secs(8)))]
 #[case::fixed_lease(fixed_lease(secs(8)))]
+#[ignore = "long level"]
 fn downgrade_keeps_the_hold_limit(#[case] limit: LockOptions) -> TestResult {
     let redis = ProxiedServer::start();
     let lock = redis

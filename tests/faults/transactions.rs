@@ -14,6 +14,7 @@ fn increment(guard: &leasehold::MutexGuard) -> leasehold::Result<()> {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::standalone(Standalone::start())]
 #[ignore = "long level"]
 #[case::replicated(Replicated::start())]
@@ -57,6 +58,7 @@ fn batch_writes_exactly_once_through_a_freeze(#[case] servers: impl Topology) ->
 
 #[rstest]
 #[case::before_the_check("WATCH", Lost)]
+#[ignore = "long level"]
 #[case::before_the_commit("INCRBY", Indeterminate)]
 fn write_that_outlasts_its_lease_is_not_applied_under_the_next_holder(
     #[case] stalled: &'static str,
@@ -83,6 +85,7 @@ fn write_that_outlasts_its_lease_is_not_applied_under_the_next_holder(
 }
 
 #[test]
+#[ignore = "long level"]
 fn retries_end_when_those_of_lock_would() -> TestResult {
     let redis = ProxiedServer::start();
     let guard = redis.client_with_ttl(secs(5)).mutex(LOCK).lock()?;
@@ -131,6 +134,7 @@ fn commit_waits_for_a_frozen_replica() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn late_commit_by_a_replaced_primary_is_not_reported_as_a_success() -> TestResult {
     let fixture = SentinelFixture::start();
     let [primary, replica] = &fixture.servers;

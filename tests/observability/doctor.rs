@@ -112,6 +112,7 @@ fn reports_eviction_on_a_server_that_hides_its_settings(
 }
 
 #[test]
+#[ignore = "long level"]
 fn reports_a_connected_replica_that_does_not_acknowledge() {
     let servers = Replicated::start();
     let client = client_with_long_timeouts(servers.node.builder().min_replicas(0));
@@ -165,6 +166,7 @@ fn reports_replicas_only_if_a_client_with_one_address_ignores_them() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn accepts_the_replica_of_a_client_that_waits_for_it() {
     let servers = SentinelFixture::start();
     let client = client_with_long_timeouts(servers.builder());
@@ -180,6 +182,7 @@ fn accepts_the_replica_of_a_client_that_waits_for_it() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn counts_the_replicas_behind_sentinels() -> TestResult {
     let servers = SentinelFixture::start();
     let plain = client_with_long_timeouts(servers.builder());
@@ -232,6 +235,7 @@ fn describes_what_min_replicas_to_write_stops() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn counts_the_replicas_of_every_shard() -> TestResult {
     let cluster = ClusterFixture::start(2, 1);
     let client = cluster.builder().min_replicas(1).build()?;
@@ -253,6 +257,7 @@ fn counts_the_replicas_of_every_shard() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn reports_a_list_of_sentinels_that_is_short_or_has_a_dead_one() -> TestResult {
     let servers = SentinelFixture::start();
     let listing = |count: usize| {
@@ -315,6 +320,7 @@ fn reports_once_that_the_sentinels_monitor_another_server() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn reports_each_answer_if_one_sentinel_disagrees() -> TestResult {
     let [old, new] = [Server::start()?, Server::start()?];
     let primaries = [&old, &new, &new];
@@ -389,6 +395,7 @@ fn sentinel_that_is_finishing_a_failover_is_not_reported() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn reports_a_majority_that_cannot_spare_a_member() {
     let (redlock, cluster) = (RedlockFixture::start(2), ClusterFixture::start(2, 0));
     let primary = Server::start().unwrap();
@@ -401,6 +408,7 @@ fn reports_a_majority_that_cannot_spare_a_member() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn reports_a_failover_that_is_too_slow_for_the_ttl() -> TestResult {
     let cluster = ClusterFixture::start(1, 0);
     cluster.nodes[0].query::<()>("CONFIG SET cluster-node-timeout 30000");
@@ -443,6 +451,7 @@ fn reports_a_proxy_in_front_of_any_one_shard() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn reports_a_migrating_slot() {
     let cluster = ClusterFixture::start(2, 0);
     let client = client_with_long_timeouts(cluster.builder());
@@ -513,8 +522,11 @@ fn channel_findings(client: &Client) -> Vec<Finding> {
 
 #[rstest]
 #[case::standalone(Standalone::start())]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel::start())]
+#[ignore = "long level"]
 #[case::cluster(Cluster::start())]
+#[ignore = "long level"]
 #[case::redlock(Redlock::start())]
 fn reports_a_user_without_channels(#[case] servers: impl Topology) {
     if skip_before((6, 2), "channel ACLs") {
@@ -551,8 +563,11 @@ fn reports_a_user_who_cannot_publish_or_subscribe() {
 
 #[rstest]
 #[case::standalone(Standalone::start())]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel::start())]
+#[ignore = "long level"]
 #[case::cluster(Cluster::start())]
+#[ignore = "long level"]
 #[case::redlock(Redlock::start())]
 fn proxy_without_pub_sub_changes_no_finding(#[case] servers: impl Topology) {
     let client = client_with_long_timeouts(servers.builder());
@@ -584,6 +599,7 @@ fn tests_permissions_while_another_doctor_holds_the_lock() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn reports_an_unassigned_cluster_slot() {
     let cluster = ClusterFixture::start(2, 0);
     let client = client_with_long_timeouts(cluster.builder());
@@ -594,6 +610,7 @@ fn reports_an_unassigned_cluster_slot() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn reports_quarantined_and_unreachable_redlock_nodes() {
     let redlock = RedlockFixture::quarantined(3);
     let client = redlock.client();

@@ -313,6 +313,7 @@ fn enable_eviction(server: &Server) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn reports_unsafe_settings(#[values(Kind::Sentinel, Kind::Cluster)] kind: Kind) {
     let deployment = Deployment::start(kind);
     let client = deployment.client();
@@ -331,6 +332,7 @@ fn reports_unsafe_settings(#[values(Kind::Sentinel, Kind::Cluster)] kind: Kind) 
 }
 
 #[test]
+#[ignore = "long level"]
 fn reports_clock_skew_an_old_version_and_loading() {
     let deployment = Deployment::start(Kind::Sentinel);
     let replica = deployment.nodes.last().unwrap();
@@ -357,6 +359,7 @@ fn reports_clock_skew_an_old_version_and_loading() {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn notes_an_address_that_does_not_lead_to_its_replica(
     #[values(Kind::Sentinel, Kind::Cluster)] kind: Kind,
 ) {
@@ -385,6 +388,7 @@ fn notes_an_address_that_does_not_lead_to_its_replica(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn notes_a_replica_that_rejects_the_user(#[values(Kind::Sentinel, Kind::Cluster)] kind: Kind) {
     let deployment = Deployment::start(kind);
     let add_user = portable_acl("ACL SETUSER app on >s3cret ~* &* +@all");
@@ -402,6 +406,7 @@ fn notes_a_replica_that_rejects_the_user(#[values(Kind::Sentinel, Kind::Cluster)
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn notes_a_replica_that_is_missing_from_the_certificate(
     #[values(Kind::Sentinel, Kind::Cluster)] kind: Kind,
 ) {
@@ -431,6 +436,7 @@ fn notes_a_replica_that_is_missing_from_the_certificate(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn asks_to_be_run_again_while_a_replica_is_syncing(
     #[values(Kind::Sentinel, Kind::Cluster)] kind: Kind,
 ) {
@@ -456,6 +462,7 @@ fn asks_to_be_run_again_while_a_replica_is_syncing(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn notes_a_working_replica_that_is_not_announced(
     #[values(Kind::Sentinel, Kind::Cluster)] kind: Kind,
 ) {
@@ -520,6 +527,7 @@ fn notes_a_ghost_until_it_is_forgotten() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn chained_replica_does_not_make_up_for_one_that_is_not_announced() {
     if skip_before((6, 2), "replica-announced") {
         return;
@@ -545,6 +553,7 @@ fn chained_replica_does_not_make_up_for_one_that_is_not_announced() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn notes_a_cluster_replica_without_an_endpoint() {
     if skip_before((7, 0), "cluster-preferred-endpoint-type") {
         return;
@@ -563,6 +572,7 @@ fn notes_a_cluster_replica_without_an_endpoint() {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn ignores_a_replica_that_is_never_promoted(#[values(Kind::Sentinel, Kind::Cluster)] kind: Kind) {
     let deployment = Deployment::start(kind);
     let client = deployment.client();
@@ -578,6 +588,7 @@ fn ignores_a_replica_that_is_never_promoted(#[values(Kind::Sentinel, Kind::Clust
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::sentinel(Kind::Sentinel, "credentials")]
 #[ignore = "long level"]
 #[case::cluster(Kind::Cluster, "bus port")]
@@ -594,6 +605,7 @@ fn notes_a_working_replica_that_is_considered_down(#[case] kind: Kind, #[case] c
 }
 
 #[test]
+#[ignore = "long level"]
 fn notes_a_replica_that_announces_an_unreachable_port() {
     let deployment = Deployment::with_quorum(Kind::Sentinel);
     let primary = deployment.primary().port().to_string();
@@ -611,6 +623,7 @@ fn notes_a_replica_that_announces_an_unreachable_port() {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::sentinel(Kind::Sentinel)]
 #[ignore = "long level"]
 #[case::cluster(Kind::Cluster)]
@@ -628,6 +641,7 @@ fn ignores_a_working_backup_that_is_considered_down(#[case] kind: Kind) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::killed_sentinel(Kind::Sentinel, Server::kill)]
 #[ignore = "long level"]
 #[case::frozen_sentinel(Kind::Sentinel, Server::pause)]
@@ -655,6 +669,7 @@ fn ignores_a_replica_that_is_down_and_no_longer_working(
 }
 
 #[test]
+#[ignore = "long level"]
 fn notes_that_every_replica_has_priority_zero() {
     let deployment = Deployment::start(Kind::Sentinel);
     let client = deployment.client();
@@ -673,6 +688,7 @@ fn notes_that_every_replica_has_priority_zero() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn does_not_blame_priorities_while_a_normal_replica_is_down() -> TestResult {
     let deployment = Deployment::start(Kind::Sentinel);
     deployment.make_backup(deployment.other_replica());
@@ -683,6 +699,7 @@ fn does_not_blame_priorities_while_a_normal_replica_is_down() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn does_not_blame_priorities_while_a_working_replica_is_not_announced() {
     if skip_before((6, 2), "replica-announced") {
         return;
@@ -712,6 +729,7 @@ fn does_not_blame_priorities_if_there_is_no_replica() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn does_not_blame_priorities_on_a_cluster() {
     let deployment = Deployment::start(Kind::Cluster);
     deployment.make_backup(deployment.replica());
@@ -784,6 +802,7 @@ fn healthy_deployment_has_no_findings_for_the_documented_users(
 }
 
 #[test]
+#[ignore = "long level"]
 fn asks_for_the_permission_to_list_the_replicas() {
     if skip_before((7, 0), "denying a subcommand") {
         return;

@@ -42,6 +42,7 @@ fn lists_held_locks_that_match_the_pattern(#[case] builder: ClientBuilder) -> Te
 }
 
 #[test]
+#[ignore = "long level"]
 fn finds_jobs_on_every_shard_and_behind_a_sentinel() -> TestResult {
     let (cluster, sentinel) = (ClusterFixture::start(3, 0), Sentinel::start());
     for client in [cluster.builder().build()?, sentinel.direct_client()] {
@@ -116,6 +117,7 @@ fn inspects_no_finished_job_and_no_idle_lock_of_another_kind_than_a_mutex() -> T
 }
 
 #[test]
+#[ignore = "long level"]
 fn covers_every_cluster_shard_or_fails() -> TestResult {
     let cluster = ClusterFixture::start(3, 0);
     let client = cluster.builder().build()?;
@@ -157,6 +159,7 @@ fn redlock_omits_locks_without_a_quorum() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn redlock_needs_only_a_quorum() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let holder = redlock.client();
@@ -177,6 +180,7 @@ fn redlock_needs_only_a_quorum() -> TestResult {
 #[rstest]
 #[case::standalone(Standalone::start())]
 #[case::redlock(Redlock::start())]
+#[ignore = "long level"]
 fn inspections_do_not_wait_for_each_other(#[case] servers: impl Topology) -> TestResult {
     let direct = servers.direct_client();
     for i in 0..200 {
@@ -195,6 +199,7 @@ fn inspections_do_not_wait_for_each_other(#[case] servers: impl Topology) -> Tes
 }
 
 #[test]
+#[ignore = "long level"]
 fn pattern_means_what_it_means_to_the_server() -> TestResult {
     let server = Server::start()?;
     let client = server.client();

@@ -80,6 +80,7 @@ fn assert_levels(lease: &Lease, expected: [Level; 2]) {
 }
 
 #[test]
+#[ignore = "long level"]
 fn events_are_logged_once_with_name_and_fencing_token() {
     let no_hook = |_: &str| ();
     with_logger(no_hook, |redis, client| {
@@ -185,6 +186,7 @@ fn outage_causes_one_warning_however_many_calls_retry() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn healthy_batch_logs_nothing_at_info_level() {
     let no_hook = |_: &str| ();
     with_logger(no_hook, |redis, _| {
@@ -204,6 +206,7 @@ fn healthy_batch_logs_nothing_at_info_level() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn batch_logs_an_outage_once_and_throttles_its_failures() {
     let no_hook = |_: &str| ();
     with_logger(no_hook, |redis, _| {
@@ -296,6 +299,7 @@ fn blocked_logger_does_not_hold_up_a_waiter() {
 #[rstest]
 #[case::panicking(always_panic)]
 #[case::blocked(block_on_renewal_failure)]
+#[ignore = "long level"]
 fn faulty_logger_does_not_affect_renewal_or_release(#[case] hook: fn(&str)) {
     with_logger(hook, |redis, client| {
         redis.proxy.once(is_renewal, loading_error());

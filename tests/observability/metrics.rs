@@ -26,6 +26,7 @@ fn cancelled() -> Wait {
 }
 
 #[test]
+#[ignore = "long level"]
 fn failed_acquires_are_counted_by_reason() {
     for_each(LockType::ALL, |kind| {
         let servers = Standalone::start();

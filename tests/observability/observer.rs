@@ -34,6 +34,7 @@ fn assert_next<const N: usize>(events: &Receiver<String>, expected: [&str; N]) {
 }
 
 #[test]
+#[ignore = "long level"]
 fn receives_each_event_in_order() -> TestResult {
     let redis = ProxiedServer::start();
     let (client, events) = observe(&redis.proxy.url(), || ());
@@ -62,6 +63,7 @@ fn receives_each_event_in_order() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn blocked_observer_loses_events_but_delays_no_lock() -> TestResult {
     let server = Server::start()?;
     let (_unblock, blocked) = unbounded::<()>();

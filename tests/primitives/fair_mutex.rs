@@ -59,6 +59,7 @@ fn queue_survives_a_foreign_lock() -> TestResult {
 /// See <https://github.com/hashicorp/consul/issues/7523> and
 /// <https://github.com/redis/rueidis/issues/602>.
 #[test]
+#[ignore = "long level"]
 fn waiters_poll_slowly_and_a_release_wakes_only_one() -> TestResult {
     const WAITERS: usize = 20;
     let (server, client) = setup();

@@ -197,7 +197,7 @@ fn waiting_for_a_replica_does_not_make_a_moving_gate_seem_stuck() {
 /// The client gives that measurement half a second, and otherwise does without it.
 #[test]
 #[ignore = "needs a quiet machine"]
-fn serial_client_that_has_not_written_measures_the_wait_for_its_replica() {
+fn serial_quiet_client_that_has_not_written_measures_the_wait_for_its_replica() {
     assert_eq!(tries_beside_a_replica(ms(200), |_, _| ()), 8);
 }
 
@@ -212,6 +212,7 @@ fn tries_on_redlock(near: Arrange, far: Arrange, delay: Duration) -> usize {
 }
 
 #[test]
+#[ignore = "long level"]
 fn redlock_goes_by_the_best_state_that_a_quorum_has_seen() {
     assert_eq!(tries_on_redlock(idle, new_grant, ms(2)), 8);
     assert_eq!(tries_on_redlock(foreign, new_grant, ms(2)), 0);

@@ -73,6 +73,7 @@ fn skips_busy_members_and_those_that_the_thread_holds() -> TestResult {
 
 /// The chance that 100 uniform choices miss one of four members is about 1 in 10^12.
 #[test]
+#[ignore = "long level"]
 fn every_free_member_is_chosen() {
     let waits = [Wait::immediate(), TIMEOUT.into(), Wait::default()];
     for_each(waits, assert_every_free_member_is_chosen);
@@ -146,6 +147,7 @@ fn invalid_sets_are_rejected_before_connecting_and_duplicates_are_ignored() -> T
 }
 
 #[test]
+#[ignore = "long level"]
 fn timeout_max_wait_and_cancellation_end_the_wait_at_and_behind_the_gate() -> TestResult {
     let (server, client) = setup();
     let _guards = occupy(&server.direct_client())?;
@@ -179,6 +181,7 @@ fn timeout_max_wait_and_cancellation_end_the_wait_at_and_behind_the_gate() -> Te
 }
 
 #[test]
+#[ignore = "long level"]
 fn waits_through_a_short_outage_but_not_a_long_one() -> TestResult {
     let (server, client) = setup();
     let _guards = occupy(&server.direct_client())?;
@@ -242,6 +245,7 @@ fn gate_emits_no_events_and_losing_it_is_not_an_error() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn gate_respects_an_acl_a_namespace_and_a_small_max_ttl() -> TestResult {
     let server = ProxiedServer::start();
     let guide = include_str!("../../src/guide/servers.md");
@@ -415,6 +419,7 @@ fn share_four_gpus_among_twenty_processes(layout: Layout) {
 }
 
 #[test]
+#[ignore = "long level"]
 fn twenty_processes_share_four_gpus_while_some_are_killed() {
     share_four_gpus_among_twenty_processes(Layout::Standalone);
 }
@@ -432,6 +437,7 @@ fn twenty_processes_share_four_gpus_on_redlock() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn waiters_are_listed_per_set() {
     for_each(LAYOUTS, |layout| list_waiters(layout).unwrap());
 }
@@ -495,6 +501,7 @@ fn pass_one_gpu(servers: &Servers, workers: &mut [Child]) -> Vec<usize> {
 
 /// A waiter that stalls for two seconds can lose its place, and rejoins at the back of the queue.
 #[test]
+#[ignore = "long level"]
 fn waiters_are_served_in_order() {
     for_each(LAYOUTS, |layout| {
         let servers = Servers::start(layout);

@@ -88,6 +88,7 @@ fn rolls_back_before_reporting_a_timeout() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn order_of_names_cannot_cause_a_deadlock() {
     let (server, section) = (ProxiedServer::start(), parking_lot::Mutex::new(()));
     for_each(["a b c", "c b a", "b a b", "c a"], |names| {

@@ -61,6 +61,7 @@ fn does_not_nest_with_other_mutex_types_or_clients() -> TestResult {
 
 /// See <https://github.com/redisson/redisson/issues/2515>.
 #[test]
+#[ignore = "long level"]
 fn lost_lock_cannot_be_reentered_until_every_guard_is_dropped() -> TestResult {
     let (server, client) = setup();
     let mutex = client.reentrant_mutex("job").with_ttl(SHORT_TTL);

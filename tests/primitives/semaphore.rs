@@ -5,6 +5,7 @@ use leasehold::Semaphore;
 use crate::helpers::*;
 
 #[test]
+#[ignore = "long level"]
 fn never_grants_more_than_its_limit() {
     let (server, held) = (ProxiedServer::start(), AtomicUsize::new(0));
     for_each([1, 1, 2, 2, 2], |count| {
@@ -136,6 +137,7 @@ fn deploy_rate_limit(old_limit: u32, new_limit: u32) -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn rolling_deploy_lowers_the_rate() -> TestResult {
     deploy_rate_limit(5, 2)
 }

@@ -221,6 +221,7 @@ fn service_is_not_ready_on_a_server_that_only_answers_pings() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn rolling_upgrade_keeps_the_money_and_hands_over_the_duties() {
     const TRANSFERS: usize = 60;
     let server = bank();

@@ -166,6 +166,7 @@ impl Job {
 }
 
 #[test]
+#[ignore = "long level"]
 fn fleet_in_one_zone_misses_no_run_because_of_another_zone() {
     let server = Server::start().unwrap();
     let mut job = Job::new(&server);
@@ -228,6 +229,7 @@ fn manual_first_run_in_another_zone_does_not_cancel_the_fleets() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn fleet_in_several_zones_runs_each_occurrence_once() {
     let server = Server::start().unwrap();
     let mut job = Job::new(&server);

@@ -151,7 +151,7 @@ fn replica_with_a_link_is_not_in_sync_until_it_has_the_latest_write() {
 /// the old primary when that restarts.
 #[test]
 #[ignore = "needs a quiet machine"]
-fn serial_upgrade_pauses_for_a_quick_restart_only_while_that_lasts() -> TestResult {
+fn serial_quiet_upgrade_pauses_for_a_quick_restart_only_while_that_lasts() -> TestResult {
     let mut servers = Servers::start(Topology::Sentinel, 1);
     servers.downtime = secs(2);
     let mutex = builder_from_spec(&servers.spec()).build()?.mutex("job");

@@ -8,6 +8,7 @@ const WAIT: Duration = secs(3);
 /// then ends the block up to a second late.
 #[rstest]
 #[case::mutex(Standalone::with_args, LockType::Fair)]
+#[ignore = "long level"]
 #[case::semaphore(Standalone::with_args, LockType::Permits)]
 #[ignore = "long level"]
 #[case::sentinel(Sentinel::with_args, LockType::Write)]

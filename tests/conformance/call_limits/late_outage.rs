@@ -15,6 +15,7 @@ fn assert_outage<T>(kind: ErrorKind, call: impl FnOnce() -> Result<T>) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::standalone(Standalone::start())]
 #[ignore = "long level"]
 #[case::sentinel(Sentinel::start())]
@@ -51,6 +52,7 @@ fn every_kind_of_wait_reports_it<T: Topology>(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn threads_that_share_a_released_mutex_report_it(
     #[values(Server::kill, Server::pause)] fault: Fault,
 ) -> TestResult {

@@ -165,9 +165,13 @@ fn run(kind: Kind, first: First, has_waiter: bool) -> TestResult {
 
 #[rstest]
 #[case::mutex(Kind::Single(LockType::Mutex))]
+#[ignore = "long level"]
 #[case::write(Kind::Single(LockType::Write))]
+#[ignore = "long level"]
 #[case::read(Kind::Single(LockType::Read))]
+#[ignore = "long level"]
 #[case::job(Kind::Single(LockType::Job))]
+#[ignore = "long level"]
 #[case::set(Kind::Set)]
 #[ignore = "long level"]
 #[case::reentrant(Kind::Single(LockType::Reentrant))]

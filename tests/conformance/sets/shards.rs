@@ -26,6 +26,7 @@ fn try_lock_sends_the_consecutive_names_of_one_shard_at_a_time() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn one_of_two_overlapping_sets_wins() -> TestResult {
     let cluster = ClusterFixture::start(2, 0);
     let name = |prefix, shard| cluster.name_on(prefix, shard);
@@ -83,7 +84,9 @@ entry_point!(fail_and_end);
 /// The program ends right after the call, so whatever that leaves to the background stays locked.
 #[rstest]
 #[case::first_is_frozen(&[Frozen, Free], "timed")]
+#[ignore = "long level"]
 #[case::last_is_frozen(&[Free, Frozen], "timed")]
+#[ignore = "long level"]
 #[case::waits_before_the_frozen_one(&[Free, Busy, Frozen, Free], "timed")]
 #[ignore = "long level"]
 #[case::try_lock(&[Free, Frozen, Free], "try")]

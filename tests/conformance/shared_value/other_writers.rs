@@ -98,6 +98,7 @@ fn check_step(
 
 /// `LEASEHOLD_SEED` selects another sequence.
 #[apply(deployments)]
+#[ignore = "long level"]
 fn outside_write_survives_unless_an_update_has_read_it(servers: impl Topology) {
     let seed = env::var("LEASEHOLD_SEED").map_or(1, |text| text.parse().unwrap());
     let mut rng = Rng::with_seed(seed);

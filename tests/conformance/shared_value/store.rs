@@ -48,6 +48,7 @@ fn increment_with_late_retry(servers: &Standalone, clients: usize, count: u32) -
 }
 
 #[test]
+#[ignore = "long level"]
 fn retry_finds_its_receipt_however_often_a_rival_has_written() -> TestResult {
     let servers = Standalone::start();
     assert_eq!(increment_with_late_retry(&servers, 2, 100)?, 1);
@@ -197,6 +198,7 @@ fn write_outlasts_a_stall_of_several_timeouts() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn write_waits_for_a_required_replica_for_several_timeouts() -> TestResult {
     let servers = Standalone::start();
     let port = servers.server.port().to_string();

@@ -773,6 +773,7 @@ fn count_overtakes(busy: &SharedValue<u32>, lone: &SharedValue<u32>) -> u32 {
 }
 
 #[test]
+#[ignore = "long level"]
 fn client_with_one_thread_waits_for_at_most_one_turn_of_a_busy_client() {
     let servers = Standalone::start();
     let client = client_with_long_timeouts(servers.builder().local_handoff(HOUR));

@@ -140,6 +140,7 @@ fn assert_advises(hint: Option<String>, advice: &str) {
 }
 
 #[test]
+#[ignore = "long level"]
 fn old_version_meets_an_added_field() {
     let servers = &Standalone::start();
     let kept = Ok(ADDED.replace(r#""n":1"#, r#""n":2"#));
@@ -259,6 +260,7 @@ fn set_or_a_value_that_is_no_object_replaces_everything() -> TestResult {
 
 /// The type's page lists these, and says how to make such an enum safe.
 #[test]
+#[ignore = "long level"]
 fn serde_hides_what_some_types_ignore() {
     #[derive(Default, Deserialize, Serialize)]
     #[serde(tag = "kind")]

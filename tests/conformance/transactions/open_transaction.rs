@@ -265,6 +265,7 @@ fn write_after_a_local_handoff_is_fenced(#[values(false, true)] is_revoked: bool
 /// On a new socket, the second half would run outside any transaction.
 #[rstest]
 #[case::closed(|server: &ProxiedServer, _: &Client| server.proxy.disconnect_all())]
+#[ignore = "long level"]
 #[case::replaced(|_: &ProxiedServer, client: &Client| age_connections(client, HOUR))]
 fn write_starts_over_on_a_new_connection(
     #[case] end_connection: fn(&ProxiedServer, &Client),

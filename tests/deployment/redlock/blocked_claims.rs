@@ -41,6 +41,7 @@ fn until_blocked<T>(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn release_grants_the_lock_without_another_attempt(
     #[values(LockType::Mutex, LockType::Fair)] kind: LockType,
 ) -> TestResult {
@@ -94,6 +95,7 @@ fn client_does_not_offer_to_block_before_it_has_measured_the_links() -> TestResu
 }
 
 #[test]
+#[ignore = "long level"]
 fn frozen_node_does_not_hold_up_blocked_claims() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let client = remote_client(&redlock)?;
@@ -114,6 +116,7 @@ fn frozen_node_does_not_hold_up_blocked_claims() -> TestResult {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn nodes_may_deny_blpop(#[values(1, 3)] denying: usize) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let denying = &redlock.nodes[..denying];
@@ -144,8 +147,11 @@ fn nodes_may_deny_blpop(#[values(1, 3)] denying: usize) -> TestResult {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::punctual_claim(false, ms(0))]
+#[ignore = "long level"]
 #[case::late_claim(true, ms(0))]
+#[ignore = "long level"]
 #[case::late_claim_is_answered_before_the_rollback(true, secs(2))]
 fn cancelled_claim_leaves_nothing_behind(
     #[case] is_late: bool,

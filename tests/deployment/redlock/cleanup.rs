@@ -39,6 +39,7 @@ fn node_whose_reply_was_lost_is_not_rolled_back_under_the_holder() -> TestResult
 
 /// The acquire reaches one node after the first cleanups, which therefore find nothing.
 #[rstest]
+#[ignore = "long level"]
 fn cleanup_is_repeated_where_a_vote_was_indeterminate(
     #[values(false, true)] used: bool,
     #[values(1, 2)] earlier_cleanups: usize,
@@ -93,8 +94,11 @@ fn assert_busy<T>(result: Result<T>) {
 /// Each case leaves `key` unlocked. Another library holds `z`, and `split` on two of three nodes.
 #[rstest]
 #[case::release("a", |c: &Client| c.mutex("a").lock().unwrap().unlock().unwrap())]
+#[ignore = "long level"]
 #[case::rollback("a", |c: &Client| c.mutex("a").lock().unwrap().release_unused().unwrap())]
+#[ignore = "long level"]
 #[case::partial_multi_mutex("b", |c: &Client| assert_busy(c.multi_mutex(["b", "z"]).try_lock()))]
+#[ignore = "long level"]
 #[case::minority_grant("split", |c: &Client| assert_busy(c.mutex("split").try_lock()))]
 fn cleanup_waits_for_a_slower_node_and_reaches_it(
     #[case] key: &'static str,
@@ -145,6 +149,7 @@ fn try_lock_both_and_exit() {
 entry_point!(try_lock_both_and_exit);
 
 #[test]
+#[ignore = "long level"]
 fn exit_after_a_failed_multi_mutex_leaves_no_lock() -> TestResult {
     let (redlock, client) = start(3);
     // Every quorum now includes the slow node.

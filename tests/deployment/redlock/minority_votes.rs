@@ -19,7 +19,9 @@ fn leave_stale_vote(redlock: &RedlockFixture, node: usize) -> TestResult {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::fair_mutex(0, LockType::Fair)]
+#[ignore = "long level"]
 #[case::mutex(1, LockType::Mutex)]
 fn distant_node_outvotes_a_stale_vote(
     #[case] stale: usize,
@@ -52,6 +54,7 @@ fn distant_node_outvotes_a_stale_vote(
 }
 
 #[test]
+#[ignore = "long level"]
 fn try_lock_gives_up_if_no_node_can_break_the_tie() -> TestResult {
     let redlock = RedlockFixture::start(3);
     leave_stale_vote(&redlock, 0)?;
@@ -76,7 +79,9 @@ const COOLDOWN: &str = "cooldown 0123456789abcdef0123456789abcdef";
 
 #[rstest]
 #[case::cooldown(COOLDOWN)]
+#[ignore = "long level"]
 #[case::vote("0123456789abcdef0123456789abcdef#1")]
+#[ignore = "long level"]
 #[case::foreign_lock("another library")]
 fn occupant_of_one_node_is_outvoted(
     #[case] value: &str,
@@ -152,6 +157,7 @@ fn wait_for_attempts(proxy: &Proxy, count: usize) {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::first_node(0)]
 #[ignore = "long level"]
 #[case::last_node(2)]
@@ -175,6 +181,7 @@ fn standby_with_a_minority_vote_polls_once_per_second(#[case] restarted: usize) 
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::first_node(0)]
 #[ignore = "long level"]
 #[case::last_node(2)]

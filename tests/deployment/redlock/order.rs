@@ -21,6 +21,7 @@ fn waiters_are_served_in_order_whatever_the_order_of_their_urls() -> TestResult 
 #[case::down(Fault::Down, 0)]
 #[case::frozen(Fault::Frozen, 1)]
 #[case::slow(Fault::Slow, 2)]
+#[ignore = "long level"]
 fn waiters_are_served_in_order_with_a_faulty_node(
     #[case] fault: Fault,
     #[case] node: usize,
@@ -54,6 +55,7 @@ fn waiters_keep_their_order_when_two_of_five_nodes_fail(
 #[case::down(Some(Fault::Down))]
 #[case::frozen(Some(Fault::Frozen))]
 #[case::slow(Some(Fault::Slow))]
+#[ignore = "long level"]
 fn try_lock_loop_does_not_overtake_a_waiter(#[case] fault: Option<Fault>) -> TestResult {
     let redlock = RedlockFixture::start(3);
     let greedy = rotated_client(&redlock, 0).mutex("job");
@@ -79,6 +81,7 @@ fn try_lock_loop_does_not_overtake_a_waiter(#[case] fault: Option<Fault>) -> Tes
 }
 
 #[test]
+#[ignore = "long level"]
 fn mutex_that_is_locked_again_at_once_waits_for_its_turn() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let greedy = rotated_client(&redlock, 0).mutex("job");
@@ -91,6 +94,7 @@ fn mutex_that_is_locked_again_at_once_waits_for_its_turn() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn head_keeps_its_position_if_it_outruns_the_release() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let guard = hold(&redlock);
@@ -124,6 +128,7 @@ enum Failure {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn every_client_gets_turns_while_a_node_fails(
     #[values(Failure::Kill, Failure::Freeze, Failure::Restart)] failure: Failure,
 ) -> TestResult {

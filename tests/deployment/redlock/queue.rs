@@ -29,6 +29,7 @@ fn uncontended_lock_takes_one_attempt_also_after_contention() -> TestResult {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn waiters_are_listed_with_a_faulty_node(
     #[values(Fault::Down, Fault::Frozen)] fault: Fault,
     #[values(0, 1, 2)] node: usize,
@@ -47,6 +48,7 @@ fn waiters_are_listed_with_a_faulty_node(
 
 /// A program may exit right after the release, which would leave a late vote behind.
 #[test]
+#[ignore = "long level"]
 fn release_waits_for_a_node_that_refused_an_earlier_attempt() {
     let redlock = RedlockFixture::start(3);
     let client = client_with_long_timeouts(redlock.builder());
@@ -133,6 +135,7 @@ fn error_of_another_lock_does_not_cost_a_waiter_its_position(
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn waiter_that_gives_up_leaves_nothing_behind(
     #[values(false, true)] wins_a_vote: bool,
     #[values(false, true)] is_cancelled: bool,
@@ -166,6 +169,7 @@ fn waiter_that_gives_up_leaves_nothing_behind(
 }
 
 #[test]
+#[ignore = "long level"]
 fn waiter_that_cannot_hear_a_quorum_does_not_hold_up_the_others() -> TestResult {
     let redlock = RedlockFixture::start(3);
     let (guard, (proxies, builder)) = (hold(&redlock), private_links(&redlock));

@@ -158,6 +158,7 @@ fn healthy_holder_sends_nothing_but_renewals() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn vote_that_has_expired_on_one_node_is_not_a_crash() -> TestResult {
     let (redlock, client) = start(3);
     let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
@@ -217,6 +218,7 @@ fn assert_refused_everywhere(redlock: &RedlockFixture, request: &Request) {
 }
 
 #[test]
+#[ignore = "long level"]
 fn delayed_request_does_not_undo_force_unlock() -> TestResult {
     let (redlock, operator) = start(3);
     let (guard, request) = capture_restore(&redlock);
@@ -236,6 +238,7 @@ fn delayed_request_does_not_undo_force_unlock() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn node_that_never_had_the_vote_refuses_it_after_force_unlock() -> TestResult {
     let (redlock, client) = start(3);
     let node = &redlock.nodes[2];
@@ -250,6 +253,7 @@ fn node_that_never_had_the_vote_refuses_it_after_force_unlock() -> TestResult {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn node_that_never_had_the_vote_refuses_it_after_the_release(#[values(false, true)] panics: bool) {
     let (redlock, client) = start(3);
     let node = &redlock.nodes[2];
@@ -269,6 +273,7 @@ fn node_that_never_had_the_vote_refuses_it_after_the_release(#[values(false, tru
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn delayed_request_does_not_follow_the_release(#[values(false, true)] panics: bool) {
     let redlock = RedlockFixture::start(3);
     let (guard, request) = capture_restore(&redlock);
@@ -281,6 +286,7 @@ fn delayed_request_does_not_follow_the_release(#[values(false, true)] panics: bo
 }
 
 #[test]
+#[ignore = "long level"]
 fn delayed_request_does_not_replace_the_vote_of_the_next_holder() -> TestResult {
     let (redlock, rival) = start(3);
     let (_guard, request) = capture_restore(&redlock);
@@ -294,6 +300,7 @@ fn delayed_request_does_not_replace_the_vote_of_the_next_holder() -> TestResult 
 }
 
 #[test]
+#[ignore = "long level"]
 fn delayed_request_does_not_hide_a_holder_in_between() -> TestResult {
     let (redlock, rival) = start(3);
     let (_guard, request) = capture_restore(&redlock);

@@ -16,6 +16,7 @@ fn with_longest_timeouts(builder: ClientBuilder) -> ClientBuilder {
 }
 
 #[test]
+#[ignore = "long level"]
 fn slow_minority_adds_no_latency() -> TestResult {
     let redlock = RedlockFixture::start(5);
     let client = with_longest_timeouts(redlock.builder()).build()?;
@@ -108,6 +109,7 @@ fn request_that_was_never_sent_needs_no_cleanup() -> TestResult {
 
 /// The quorum needs the distant node, so the grace period after a deadline must allow for it.
 #[test]
+#[ignore = "long level"]
 fn short_wait_for_a_busy_lock_times_out_although_a_near_node_is_down() -> TestResult {
     let (redlock, holder) = start(3);
     let _guard = holder.mutex("job").lock()?.into_sendable();
@@ -130,6 +132,7 @@ fn short_wait_for_a_busy_lock_times_out_although_a_near_node_is_down() -> TestRe
 }
 
 #[test]
+#[ignore = "long level"]
 fn unresponsive_majority_is_an_outage_even_if_the_lock_is_held() -> TestResult {
     let (redlock, holder) = start(5);
     let builder = with_longest_timeouts(redlock.builder());
@@ -152,6 +155,7 @@ fn unresponsive_majority_is_an_outage_even_if_the_lock_is_held() -> TestResult {
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn timeout_is_honored(#[values(0..1, 1..2, 1..3, 0..3)] slow: Range<usize>) -> TestResult {
     let (redlock, holder) = start(3);
     let client = client_with_long_timeouts(redlock.builder());
@@ -262,8 +266,11 @@ fn slow_voter(redlock: &RedlockFixture, script: &'static str) -> RuleHandle {
 
 #[rstest]
 #[case::second_round("raise_token", |_, guard: MutexGuard| guard.lease().verify())]
+#[ignore = "long level"]
 #[case::extend("renew", |_, guard: MutexGuard| guard.lease().extend(secs(30)))]
+#[ignore = "long level"]
 #[case::release("release", |_, guard: MutexGuard| guard.unlock())]
+#[ignore = "long level"]
 #[case::force_unlock("force_unlock", |m: Mutex, _guard| m.force_unlock().map(|held| assert!(held)))]
 fn operation_waits_for_the_deciding_vote(
     #[case] script: &'static str,
@@ -310,6 +317,7 @@ fn flush_waits_for_the_slowest_node() {
 
 #[rstest]
 #[cfg(target_os = "linux")]
+#[ignore = "long level"]
 fn requests_spawn_no_threads(#[values(false, true)] hung_node: bool) {
     // Thread IDs come from a counter, so a gap reveals even threads that have already exited.
     let next_thread_id = || {

@@ -88,7 +88,7 @@ fn lost_in_failover(fault: fn(&Host), addresses: usize) -> Option<Vec<String>> {
 #[case::frozen(Host::freeze, 1)]
 #[case::with_two_addresses(Host::kill, 2)]
 #[ignore = "needs a quiet machine"]
-fn serial_no_lock_is_lost_in_a_failover(#[case] fault: fn(&Host), #[case] addresses: usize) {
+fn serial_quiet_no_lock_is_lost_in_a_failover(#[case] fault: fn(&Host), #[case] addresses: usize) {
     with_fake_dns(|| {
         let lost = repeat_if_missed("a prompt election", || lost_in_failover(fault, addresses));
         assert!(lost.is_empty(), "lost {lost:?}");

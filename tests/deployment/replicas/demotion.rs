@@ -21,6 +21,7 @@ fn replica_is_read_only_until_promoted() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn writable_replica_grants_no_lock() -> TestResult {
     let servers = ProxiedPrimary::start();
     servers
@@ -37,6 +38,7 @@ fn writable_replica_grants_no_lock() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn locks_survive_a_temporary_demotion() -> TestResult {
     try_each(["yes", "no"], |stale_reads| {
         let node = ProxiedServer::with_args(["--replica-serve-stale-data", stale_reads]);

@@ -10,6 +10,7 @@ use crate::deployment::helpers::*;
 #[rstest]
 #[case::crash(|fixture: &SentinelFixture| fixture.servers[0].kill().unwrap())]
 #[case::demotion(request_failover)]
+#[ignore = "long level"]
 fn holders_and_waiters_survive_a_failover(#[case] trigger: fn(&SentinelFixture)) -> TestResult {
     let fixture = SentinelFixture::start();
     let (holder, other) = (fixture.builder().build()?, fixture.builder().build()?);
@@ -30,6 +31,7 @@ fn holders_and_waiters_survive_a_failover(#[case] trigger: fn(&SentinelFixture))
 }
 
 #[test]
+#[ignore = "long level"]
 fn holders_and_waiters_survive_a_shard_failover() -> TestResult {
     let cluster = ClusterFixture::start(3, 1);
     let (holder, other) = (cluster.builder().build()?, cluster.builder().build()?);
@@ -51,6 +53,7 @@ fn holders_and_waiters_survive_a_shard_failover() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn unreplicated_lock_is_lost_and_its_holder_is_fenced() -> TestResult {
     let db = rusqlite::Connection::open_in_memory()?;
     db.execute_batch("CREATE TABLE resource AS SELECT 0 AS token")?;
@@ -76,6 +79,7 @@ fn unreplicated_lock_is_lost_and_its_holder_is_fenced() -> TestResult {
 
 /// The address mapping stands in for a failover, to a primary that has all of the first attempts.
 #[test]
+#[ignore = "long level"]
 fn failover_in_the_middle_of_a_set_leaves_nothing_held() -> TestResult {
     let servers = ProxiedPrimary::start();
     let ports = [servers.proxy.port(), servers.primary().port()];

@@ -29,6 +29,7 @@ fn assert_rolled_back(servers: &Replicated, lock: &AnyLock, error: &leasehold::E
 }
 
 #[test]
+#[ignore = "long level"]
 fn unacknowledged_acquire_is_rolled_back() -> TestResult {
     let (servers, client) = start();
     servers.replica.pause()?;
@@ -91,6 +92,7 @@ fn unacknowledged_set_is_rolled_back() -> TestResult {
 
 /// The last attempts before the deadline have so little time that their requests time out.
 #[test]
+#[ignore = "long level"]
 fn loss_is_blamed_on_the_replica_that_caused_it() -> TestResult {
     let (servers, client) = start();
     let guard = client.mutex("job").with_ttl(secs(6)).lock()?;
@@ -126,6 +128,7 @@ fn waiting_for_replicas_does_not_extend_later_timeouts() -> TestResult {
 
 /// A release hands the lock over without waiting for replicas, so the waiter has to.
 #[test]
+#[ignore = "long level"]
 fn unacknowledged_handoff_is_rolled_back() -> TestResult {
     let (servers, client) = start();
     let holder = servers.node.direct_client();
@@ -159,6 +162,7 @@ fn blocking_acquire_retries_until_the_replica_returns() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn unacknowledged_renewal_does_not_count() -> TestResult {
     let servers = Replicated::start();
     let client = servers.builder().ttl(secs(6)).io_timeout(ms(200)).build()?;
@@ -184,6 +188,7 @@ fn unacknowledged_renewal_does_not_count() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn unacknowledged_extend_does_not_count() -> TestResult {
     try_each(LockType::ALL, |kind| {
         let (servers, client) = start();
@@ -214,6 +219,7 @@ fn stall_replica(servers: &Replicated, script: &'static str, retry: bool) -> Opt
 }
 
 #[rstest]
+#[ignore = "long level"]
 fn completion_needs_acknowledgment(#[values(false, true)] retry: bool) -> TestResult {
     let (servers, client) = start();
     let run = client

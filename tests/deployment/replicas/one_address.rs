@@ -21,7 +21,9 @@ const CLIENTS: usize = 6;
 
 #[rstest]
 #[case::mutex(|c: &Client| c.mutex("job").lock())]
+#[ignore = "long level"]
 #[case::multi_mutex(|c: &Client| c.multi_mutex(["a", "b"]).lock())]
+#[ignore = "long level"]
 #[case::semaphore(|c: &Client| c.semaphore("job", 1).acquire())]
 fn mutual_exclusion_survives_a_failover<G>(#[case] lock: fn(&Client) -> Result<G>) {
     if skip_before((6, 2), "FAILOVER") {

@@ -78,6 +78,7 @@ fn planned_failover_loses_no_write(#[values(0, 1)] min_replicas: u8) -> TestResu
 
 /// Follows the guide's procedure. The client learns of the new primary before the last step.
 #[rstest]
+#[ignore = "long level"]
 fn planned_failover_fails_no_transaction(#[values(false, true)] has_probed: bool) -> TestResult {
     if skip_before((6, 2), "CLIENT PAUSE WRITE") {
         return Ok(());

@@ -39,6 +39,7 @@ fn resumed_former_primary_is_not_used() -> TestResult {
 
 /// A busy client last queries the sentinels just before they agree on the new primary.
 #[test]
+#[ignore = "long level"]
 fn restarted_former_primary_is_not_used() -> TestResult {
     let fixture = SentinelFixture::start();
     let client = fixture.builder().build()?;
@@ -63,6 +64,7 @@ fn restarted_former_primary_is_not_used() -> TestResult {
 
 /// The frozen primary confirms these requests after its replica has been promoted.
 #[rstest]
+#[ignore = "long level"]
 fn release_and_completion_during_a_failover_reach_the_new_primary(
     #[values(0, 1)] min_replicas: u32,
 ) -> TestResult {
@@ -104,6 +106,7 @@ fn release_and_completion_during_a_failover_reach_the_new_primary(
 
 /// The frozen primary confirms the completion, but that no longer counts.
 #[test]
+#[ignore = "long level"]
 fn completion_that_the_new_primary_refuses_is_lost() -> TestResult {
     let fixture = SentinelFixture::start();
     let [old, new] = &fixture.servers;
@@ -124,6 +127,7 @@ fn completion_that_the_new_primary_refuses_is_lost() -> TestResult {
 
 /// The slot map may still list the old primary when that redirects the client to the new one.
 #[test]
+#[ignore = "long level"]
 fn grant_does_not_count_after_a_redirect_to_the_new_primary() -> TestResult {
     let failover = Failover::start(Cluster, 0);
     let client = failover.patient_client(2);
@@ -158,6 +162,7 @@ fn grant_does_not_count_after_a_redirect_to_the_new_primary() -> TestResult {
 }
 
 #[rstest]
+#[ignore = "long level"]
 #[case::sentinel(Sentinel)]
 #[ignore = "long level"]
 #[case::cluster(Cluster)]
@@ -182,6 +187,7 @@ fn transaction_that_waited_for_a_connection_commits_on_the_new_primary(
 
 /// The client makes no other call, so the transaction itself has to discover the failover.
 #[rstest]
+#[ignore = "long level"]
 #[case::exec("EXEC", 0)]
 #[ignore = "long level"]
 #[case::wait("WAIT", 1)]

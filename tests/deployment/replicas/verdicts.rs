@@ -240,6 +240,7 @@ fn hold_continues_while_a_sentinel_flags_a_promotion() -> TestResult {
 
 /// The sentinels still name the primary, and will later promote the replica that lacks the commit.
 #[test]
+#[ignore = "long level"]
 fn commit_is_not_confirmed_if_the_primary_dies_during_the_hold() -> TestResult {
     let servers = ProxiedPrimary::start();
     let guard = servers.client().mutex("job").lock()?;
@@ -290,6 +291,7 @@ fn commit_is_held_until_a_failover_would_be_known() {
 
 /// The probe's key belongs to whichever caller came first, so its slot can move at any time.
 #[test]
+#[ignore = "long level"]
 fn redirect_of_the_probe_does_not_repeat_a_commit() -> TestResult {
     let cluster = ClusterFixture::start(1, 1);
     let [primary, replica] = &cluster.nodes[..] else {
@@ -320,6 +322,7 @@ fn redirect_of_the_probe_does_not_repeat_a_commit() -> TestResult {
 #[rstest]
 #[case::unblocked(reply_with("-UNBLOCKED force unblock from blocking operation"))]
 #[case::disconnected(Action::DisconnectBeforeReply)]
+#[ignore = "long level"]
 fn only_an_integer_is_a_shortfall(#[case] action: Action) -> TestResult {
     let servers = ProxiedPrimary::start();
     let guard = servers.client().mutex("job").lock()?;
@@ -330,6 +333,7 @@ fn only_an_integer_is_a_shortfall(#[case] action: Action) -> TestResult {
 
 /// The holders that an old primary names may never have been told of their grants.
 #[test]
+#[ignore = "long level"]
 fn refusal_during_a_shortfall_does_not_block_the_lock_on_the_next_primary() -> TestResult {
     let servers = ProxiedPrimary::start();
     let client = servers.client();

@@ -37,6 +37,7 @@ fn only_what_a_caller_relies_on_and_the_last_release_wait() -> TestResult {
 
 /// Otherwise, each round would need a probe.
 #[test]
+#[ignore = "long level"]
 fn last_release_settles_the_earlier_ones() -> TestResult {
     let servers = ProxiedPrimary::start();
     let client = servers.client();
@@ -65,6 +66,7 @@ fn wait_shares_the_round_trip_of_its_write() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn set_shares_one_wait_and_its_round_trip() -> TestResult {
     let servers = ProxiedPrimary::start();
     let set = servers.client().multi_mutex((0..64).map(|i| i.to_string()));
@@ -80,6 +82,7 @@ fn set_shares_one_wait_and_its_round_trip() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn poll_that_is_granted_needs_no_further_request() -> TestResult {
     let servers = ProxiedPrimary::start();
     let mutex = servers.client().mutex("job");
@@ -94,6 +97,7 @@ fn poll_that_is_granted_needs_no_further_request() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn renewals_and_releases_do_not_queue_behind_a_wait() -> TestResult {
     let servers = ProxiedPrimary::start();
     let client = client_with_long_timeouts(servers.builder().pool_size(1));
@@ -143,6 +147,7 @@ fn primary_without_replicas_is_never_asked_to_wait() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn doctor_notes_a_distant_replica() -> TestResult {
     let servers = ProxiedPrimary::start();
     servers
@@ -158,6 +163,7 @@ fn doctor_notes_a_distant_replica() -> TestResult {
 #[case::forbidden(reply_with("-NOPERM this user has no permissions to run the 'wait' command"))]
 #[case::unknown(reply_with("-ERR unsupported command 'WAIT'"))]
 #[case::hangup(Action::DisconnectBeforeRequest)]
+#[ignore = "long level"]
 fn client_continues_without_wait(#[case] action: Action) -> TestResult {
     let servers = ProxiedPrimary::start();
     servers.proxy.always(named("WAIT"), action);
@@ -171,6 +177,7 @@ fn client_continues_without_wait(#[case] action: Action) -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn client_continues_once_wait_is_forbidden() -> TestResult {
     let servers = ProxiedPrimary::start();
     let client = servers.client();

@@ -155,7 +155,7 @@ fn workers_regain_their_rate_after_a_burst(
 
 #[rstest]
 #[ignore = "needs a quiet machine"]
-fn serial_workers_regain_their_rate_at_full_speed(
+fn serial_quiet_workers_regain_their_rate_at_full_speed(
     #[values(Store::Standalone, Store::Redlock, Store::DistantReplica)] store: Store,
 ) {
     assert_workers_regain_their_rate(store, 1);
@@ -205,7 +205,9 @@ fn assert_service_recovers(store: Store, slowdown: u32) {
 /// second pause, whose victims would count among the later calls.
 #[rstest]
 #[ignore = "needs a quiet machine"]
-fn serial_service_recovers_from_a_pause(#[values(Store::Standalone, Store::Redlock)] store: Store) {
+fn serial_quiet_service_recovers_from_a_pause(
+    #[values(Store::Standalone, Store::Redlock)] store: Store,
+) {
     assert_service_recovers(store, 5);
 }
 
@@ -213,7 +215,7 @@ fn serial_service_recovers_from_a_pause(#[values(Store::Standalone, Store::Redlo
 /// their searches, so the first ones release their members before the last ones have to queue.
 #[test]
 #[ignore = "needs a quiet machine"]
-fn serial_service_recovers_at_full_speed() {
+fn serial_quiet_service_recovers_at_full_speed() {
     assert_service_recovers(Store::Standalone, 1);
 }
 
@@ -225,7 +227,7 @@ fn serial_service_recovers_at_full_speed() {
 /// step with that gap, and each then widens it for the next.
 #[test]
 #[ignore = "takes a minute, and needs a quiet machine"]
-fn serial_distant_caller_succeeds_in_a_full_set() {
+fn serial_quiet_distant_caller_succeeds_in_a_full_set() {
     const CALLS: usize = 40;
 
     let deployment = Deployment::start(Store::Standalone, 64, ms(30));

@@ -40,8 +40,11 @@ fn finish(caller: Caller) -> TestResult {
 
 #[rstest]
 #[case::standalone(PhantomData::<Standalone>)]
+#[ignore = "long level"]
 #[case::replicated(PhantomData::<Replicated>)]
+#[ignore = "long level"]
 #[case::sentinel(PhantomData::<Sentinel>)]
+#[ignore = "long level"]
 #[case::cluster(PhantomData::<Cluster>)]
 fn later_mutexes_stay_free_if_the_caller_freezes_during_its_claim<T: Topology>(
     #[case] _topology: PhantomData<T>,

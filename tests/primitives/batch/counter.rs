@@ -44,6 +44,7 @@ fn expires_and_is_not_used_by_a_short_batch() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn may_be_deleted_before_every_call() {
     let server = ProxiedServer::start();
     let connection = Mutex::new(server.connection());
@@ -63,6 +64,7 @@ fn may_be_deleted_before_every_call() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn may_fail() -> TestResult {
     let denied = reply_with("-NOPERM no permissions to access a key");
     for fault in [Action::Reject, denied, reply_with(":7")] {
@@ -76,6 +78,7 @@ fn may_fail() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn may_hold_anything() -> TestResult {
     for damage in [
         "SET KEY text",
@@ -123,6 +126,7 @@ fn of_an_interrupted_run_does_not_change_the_order_of_the_next() -> TestResult {
 /// A host asks for the item's lock once, to see whether the run has ended. It would ask again if it
 /// had to poll its way to the item, which it does only after a pause.
 #[test]
+#[ignore = "long level"]
 fn of_a_finished_run_does_not_delay_the_next() -> TestResult {
     let server = ProxiedServer::start();
     let client = host(&server);
@@ -136,6 +140,7 @@ fn of_a_finished_run_does_not_delay_the_next() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn of_a_finished_run_restarts_at_the_first_unfinished_item() -> TestResult {
     let server = ProxiedServer::start();
     let client = host(&server);
@@ -153,6 +158,7 @@ fn of_a_finished_run_restarts_at_the_first_unfinished_item() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn gives_a_retry_its_turn_after_all_new_items() -> TestResult {
     let server = ProxiedServer::start();
     let calls = Calls::default();
@@ -165,6 +171,7 @@ fn gives_a_retry_its_turn_after_all_new_items() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn does_not_hide_a_completion_that_must_become_permanent() -> TestResult {
     let server = ProxiedServer::start();
     let calls = Calls::default();
@@ -186,6 +193,7 @@ fn does_not_hide_a_completion_that_must_become_permanent() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn works_with_the_permissions_in_the_guide() -> TestResult {
     let guide = include_str!("../../../src/guide/servers.md");
     let acl = guide.lines().find(|line| line.starts_with("ACL SETUSER"));

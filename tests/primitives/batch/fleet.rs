@@ -105,6 +105,7 @@ fn run_shared(server: &ProxiedServer, unfinished: usize) -> Calls {
 }
 
 #[test]
+#[ignore = "long level"]
 fn hosts_rarely_ask_for_the_same_item() {
     let server = ProxiedServer::start();
     run_shared(&server, LEN).assert_once_each(0..LEN);
@@ -113,6 +114,7 @@ fn hosts_rarely_ask_for_the_same_item() {
 /// The counter stands still during the long item, but it is in use. The first item has failed, so
 /// a restart would go back to the very beginning.
 #[test]
+#[ignore = "long level"]
 fn late_host_continues_where_the_fleet_is() {
     const LONG_ITEM: usize = 400;
     let server = ProxiedServer::start();
@@ -157,11 +159,13 @@ fn late_host_continues_where_the_fleet_is() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn rerun_shares_the_failed_items() -> TestResult {
     rerun_shares_what_is_left("failed")
 }
 
 #[test]
+#[ignore = "long level"]
 fn rerun_shares_the_forgotten_items() -> TestResult {
     rerun_shares_what_is_left("forgotten")
 }
@@ -187,6 +191,7 @@ fn rerun_shares_what_is_left(cause: &str) -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn hosts_share_a_batch_that_spans_the_nodes_of_a_cluster() {
     let cluster = ClusterFixture::start(3, 0);
     set_node_timeout(&cluster.nodes, NEVER_DOWN_MS);
@@ -203,6 +208,7 @@ fn hosts_share_a_batch_that_spans_the_nodes_of_a_cluster() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn hosts_may_have_different_lists() {
     let server = ProxiedServer::start();
     let lists: [Vec<usize>; 4] = [
@@ -226,6 +232,7 @@ fn hosts_may_have_different_lists() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn broken_host_leaves_its_items_to_the_others() {
     let server = ProxiedServer::start();
     let failures = Calls::default();
@@ -260,6 +267,7 @@ fn each_host_tries_each_bad_item() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn progress_follows_the_fleet_during_a_long_item() {
     let server = ProxiedServer::start();
     let fleet = Fleet::default();
@@ -306,11 +314,13 @@ fn stop_at_item_50() -> TestResult {
 entry_point!(stop_at_item_50);
 
 #[test]
+#[ignore = "long level"]
 fn items_of_a_killed_host_are_taken_over() -> TestResult {
     take_over_from_a_dead_host("killed")
 }
 
 #[test]
+#[ignore = "long level"]
 fn items_of_a_frozen_host_are_taken_over() -> TestResult {
     take_over_from_a_dead_host("frozen")
 }

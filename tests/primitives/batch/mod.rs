@@ -122,6 +122,7 @@ fn share_among_three_hosts(servers: impl Topology) {
 }
 
 #[test]
+#[ignore = "long level"]
 fn hosts_and_threads_share_the_items_on_every_topology() {
     share_among_three_hosts(ProxiedServer::start());
     share_among_three_hosts(Sentinel::start());
@@ -230,6 +231,7 @@ fn completions_that_redis_has_lost_are_an_error() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn final_check_reads_beyond_the_first_pipeline() {
     let server = ProxiedServer::start();
     let result = batch(&host(&server), 150).run(|&item, run| {

@@ -9,6 +9,7 @@ const REQUEST_LIMIT: Duration = secs(4);
 
 /// One of the batches asks for the slot map, and the other finds that request under way.
 #[test]
+#[ignore = "long level"]
 fn of_a_new_cluster_client_do_not_wait_for_each_other() -> TestResult {
     let cluster = Cluster::start();
     let proxy = cluster.proxy();

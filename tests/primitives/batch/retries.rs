@@ -3,6 +3,7 @@ use std::fmt;
 use super::*;
 
 #[test]
+#[ignore = "long level"]
 fn flaky_items_complete_and_the_bad_one_is_named() -> TestResult {
     let server = ProxiedServer::start();
     let attempts = Calls::default();
@@ -69,6 +70,7 @@ fn reason_loses_the_secrets_of_a_url() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn broken_host_uses_no_retries_of_the_others() {
     let server = ProxiedServer::start();
     let successes = Calls::default();

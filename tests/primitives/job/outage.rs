@@ -4,6 +4,7 @@ use super::*;
 const LONG_OUTAGE: Duration = secs(7);
 
 #[test]
+#[ignore = "long level"]
 fn does_not_end_a_wait_that_has_reached_the_server() -> TestResult {
     let (server, job) = setup_job();
     let run = begin(&server.direct_client().job("job"));
@@ -20,6 +21,7 @@ fn does_not_end_a_wait_that_has_reached_the_server() -> TestResult {
 }
 
 #[test]
+#[ignore = "long level"]
 fn before_first_contact_is_outlasted_only_with_a_schedule() -> TestResult {
     let (server, job) = setup_job();
     let job = job.with_ttl(SHORT_TTL);

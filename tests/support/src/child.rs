@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use crate::prelude::*;
+use crate::threads::{TEST_NAME_VAR, test_name};
 
 /// The test in which a child starts, at the root of each test binary.
 const CHILD_TEST: &str = "child_process_runs_its_entry_point";
@@ -277,6 +278,7 @@ impl Child {
                 "--test-threads=1",
             ])
             .env(ENTRY_POINT_VAR, name)
+            .env(TEST_NAME_VAR, test_name().unwrap_or_default())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());

@@ -3,12 +3,14 @@
 use std::fmt::Debug;
 
 use crate::prelude::*;
+use crate::threads::test_name;
 
 /// Runs all cases concurrently. Each thread is named after its case, which labels its panic.
 pub fn for_each<C: Debug + Send>(cases: impl IntoIterator<Item = C>, test: impl Fn(C) + Sync) {
+    let test_name = test_name().unwrap_or_default();
     thread::scope(|scope| {
         for case in cases {
-            let thread = thread::Builder::new().name(format!("{case:?}"));
+            let thread = thread::Builder::new().name(format!("{test_name} {case:?}"));
             thread.spawn_scoped(scope, || test(case)).unwrap();
         }
     });

@@ -1,6 +1,7 @@
 //! Helpers for running and counting threads.
 
 use std::collections::BTreeSet;
+use std::env;
 use std::fs::{self, File};
 use std::panic::resume_unwind;
 use std::thread::JoinHandle;
@@ -8,6 +9,9 @@ use std::thread::JoinHandle;
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
 
 use crate::prelude::*;
+
+/// Set in a process that belongs to a single test, by nextest or by the parent of a [`Child`].
+pub(crate) const TEST_NAME_VAR: &str = "NEXTEST_TEST_NAME";
 
 /// The kernel sets this flag before `join` returns, but may list the thread for a moment longer.
 const PF_EXITING: u32 = 4;
@@ -71,6 +75,22 @@ pub fn serialize_cpu_heavy() -> Option<File> {
 #[track_caller]
 pub fn on_other_thread<T: Send>(f: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| scope.spawn(f).join()).unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+/// Like [`thread::spawn`], for a thread that makes a timing assertion, which has to know its test.
+pub fn spawn_timed<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    let builder = thread::Builder::new().name(test_name().unwrap_or_default());
+    builder.spawn(f).expect("failed to spawn a thread")
+}
+
+/// Returns the name of the test that this thread belongs to, if that is known.
+///
+/// The harness names a test's thread after it. [`spawn_timed`] and [`for_each`] pass that name on.
+pub(crate) fn test_name() -> Option<String> {
+    let thread = thread::current();
+    let from_thread = || Some(thread.name()?.split(' ').next()?.to_owned());
+    let name = env::var(TEST_NAME_VAR).ok().or_else(from_thread);
+    name.filter(|name| !name.is_empty())
 }
 
 /// Joins a thread, propagating its panic. Panics if it is still running after a minute.

@@ -8,6 +8,7 @@ use std::sync::Once;
 use parking_lot::Mutex;
 
 use crate::prelude::*;
+use crate::threads::test_name;
 
 /// How long to wait for something that must happen. Shorter than the default TTL, so that an
 /// expiring lease cannot hide a missing release.
@@ -109,11 +110,12 @@ fn is_idle() -> bool {
 }
 
 /// Appends this test's name to the file `LEASEHOLD_TIMED_TESTS`, so that `.ci/run idle` repeats it.
+#[track_caller]
 fn record_timed_test() {
     let Some(path) = env::var_os("LEASEHOLD_TIMED_TESTS") else {
         return;
     };
-    let name = env::var("NEXTEST_TEST_NAME").expect("not running under nextest");
+    let name = test_name().expect("start the thread of a timing assertion with `spawn_timed`");
     let mut file = File::options().append(true).open(path).unwrap();
     // A single write keeps the lines of concurrent tests apart.
     file.write_all(format!("{name}\n").as_bytes()).unwrap();

@@ -3,9 +3,6 @@
 //! A new rule is a function in `rules`, and a row of [`every_rule`]. A new way of sending is a
 //! function in `ways`, and a row of [`WAYS`].
 
-// A row's `ignore` can repeat that of its test.
-#![allow(unused_attributes)]
-
 mod rules;
 mod trial;
 mod ways;
@@ -21,6 +18,7 @@ type Rule = fn(&Arc<Shard>, &Way);
 
 #[template]
 #[rstest]
+#[ignore = "long level"]
 #[case::replica(rules::replica_has_what_is_confirmed)]
 #[ignore = "long level"]
 #[case::slow_replica(rules::slow_replica_is_awaited)]
@@ -36,6 +34,7 @@ type Rule = fn(&Arc<Shard>, &Way);
 #[case::forbidden_wait(rules::forbidden_wait_fails_no_call)]
 #[ignore = "long level"]
 #[case::zero(rules::zero_turns_waiting_off)]
+#[ignore = "long level"]
 #[case::lost_reply(rules::lost_reply_repeats_no_commit)]
 #[ignore = "long level"]
 #[case::lost_wait(rules::lost_wait_confirms_nothing)]
@@ -48,9 +47,11 @@ type Rule = fn(&Arc<Shard>, &Way);
 #[case::death(rules::death_voids_what_the_replica_lacks)]
 #[ignore = "long level"]
 #[case::death_during_the_hold(rules::death_during_the_hold_voids_the_reply)]
+#[ignore = "long level"]
 #[case::former_primary(rules::reply_of_a_known_former_primary_is_void)]
 #[ignore = "long level"]
 #[case::rejection(rules::rejected_request_follows_the_failover)]
+#[ignore = "long level"]
 #[case::unconfirmed_holder(rules::unconfirmed_holder_causes_no_cooldown)]
 fn every_rule(#[case] rule: Rule) {}
 
