@@ -158,7 +158,6 @@ fn healthy_holder_sends_nothing_but_renewals() -> TestResult {
 }
 
 #[test]
-#[ignore = "long level"]
 fn vote_that_has_expired_on_one_node_is_not_a_crash() -> TestResult {
     let (redlock, client) = start(3);
     let guard = client.mutex("job").with_ttl(secs(6)).lock()?;

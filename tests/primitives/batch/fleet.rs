@@ -114,7 +114,6 @@ fn hosts_rarely_ask_for_the_same_item() {
 /// The counter stands still during the long item, but it is in use. The first item has failed, so
 /// a restart would go back to the very beginning.
 #[test]
-#[ignore = "long level"]
 fn late_host_continues_where_the_fleet_is() {
     const LONG_ITEM: usize = 400;
     let server = ProxiedServer::start();
@@ -255,6 +254,7 @@ fn broken_host_leaves_its_items_to_the_others() {
 }
 
 #[test]
+#[ignore = "long level"]
 fn each_host_tries_each_bad_item() {
     let server = ProxiedServer::start();
     for_each(0..3, |_| {
