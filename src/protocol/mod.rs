@@ -12,6 +12,7 @@ mod acquire;
 mod admin;
 mod batch;
 mod command_keys;
+mod command_reads;
 mod entry;
 mod job;
 mod keys;

@@ -23,6 +23,7 @@ use redis::{
 };
 
 use super::command_keys::keys_of;
+use super::command_reads::is_read;
 use super::keys::{DataKeys, Keys};
 use super::record::Owner;
 use crate::error::{Delivery, Error, ErrorKind, KeyProblem, Result};
@@ -33,11 +34,6 @@ use crate::transport::{KeyGroup, Watched};
 const FORBIDDEN: &str = "ASKING AUTH CLIENT DISCARD EXEC FLUSHALL FLUSHDB HELLO MONITOR MULTI \
     PSUBSCRIBE PSYNC PUNSUBSCRIBE QUIT READONLY READWRITE REPLCONF RESET SCRIPT SELECT SFLUSH \
     SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE SWAPDB SYNC TRIMSLOTS UNSUBSCRIBE UNWATCH WATCH";
-
-/// Common commands that never write, whatever their arguments. Any other counts as a write.
-const READS: &str = "EXISTS GET GETBIT GETRANGE HEXISTS HGET HGETALL HKEYS HLEN HMGET HVALS \
-    LINDEX LLEN LRANGE MGET PTTL SCARD SISMEMBER SMEMBERS SMISMEMBER STRLEN TTL TYPE XLEN XRANGE \
-    XREVRANGE ZCARD ZCOUNT ZMSCORE ZRANGE ZRANGEBYSCORE ZRANK ZREVRANGE ZREVRANK ZSCORE";
 
 /// A lock that must still be held when a transaction commits.
 pub(crate) struct Fence {
@@ -178,9 +174,7 @@ impl Watched for Transaction<'_> {
             let Some(Arg::Simple(name)) = command.args_iter().next() else {
                 return false;
             };
-            READS
-                .split(' ')
-                .any(|read| name.eq_ignore_ascii_case(read.as_bytes()))
+            is_read(name)
         })
     }
 
@@ -359,29 +353,6 @@ impl ConnectionLike for Replay {
 mod tests {
     use super::*;
     use crate::protocol::{LockKind, Mode};
-
-    #[test]
-    #[cfg(feature = "testing")]
-    fn server_confirms_that_every_read_is_read_only() -> Result<(), crate::error::BoxError> {
-        let server = crate::testing::Server::start()?;
-        let mut connection = redis::Client::open(server.url())?.get_connection()?;
-        for name in READS.split(' ') {
-            let (info,): (Vec<Value>,) = redis::cmd("COMMAND")
-                .arg("INFO")
-                .arg(name)
-                .query(&mut connection)?;
-            // Redis 6.0 lacks these two.
-            if info.is_empty() && ["SMISMEMBER", "ZMSCORE"].contains(&name) {
-                continue;
-            }
-            let flags: Vec<String> = from_redis_value_ref(&info[2])?;
-            assert!(
-                flags.iter().any(|flag| flag == "readonly"),
-                "{name}: {flags:?}"
-            );
-        }
-        Ok(())
-    }
 
     #[test]
     fn fence_of_a_writer_breaks_at_its_expiry() {

@@ -51,6 +51,7 @@ mod failure;
 mod invocation;
 mod node;
 mod primary;
+mod replication;
 
 pub(crate) use budget::{Budget, Timeouts};
 pub(crate) use command::{Command, KeyGroup, Lane, Policy, PrimaryCheck, Scope, Source, Watched};

@@ -112,36 +112,79 @@ fn script_that_meets_a_demoted_primary_may_start_over() -> TestResult {
     Ok(())
 }
 
-#[test]
-fn lookup_does_not_believe_a_demoted_primary() -> TestResult {
-    let server = ProxiedServer::start();
-    let client = client_with_long_timeouts(server.builder().min_replicas(0));
-    run_script(&client, b"warm")?;
+type Lookup = fn(&Client) -> leasehold::Result<u32>;
+
+fn get(client: &Client) -> leasehold::Result<u32> {
+    let (count,) = client.query(pipe().get("warm"))?;
+    Ok(count)
+}
+
+fn get_a_value(client: &Client) -> leasehold::Result<u32> {
+    client.shared_value("warm").get()
+}
+
+fn count_bits(client: &Client) -> leasehold::Result<u32> {
+    let (bits,): (u32,) = client.query(pipe().bitcount("warm"))?;
+    Ok(bits / b'1'.count_ones())
+}
+
+/// Demotes `server`, and asserts that `lookup` waits until it is a primary again.
+fn assert_waits_out_a_demotion(
+    server: &ProxiedServer,
+    client: Client,
+    lookup: Lookup,
+) -> TestResult {
     let nowhere = ProxiedServer::start();
     nowhere.proxy.refuse(true);
     server.query::<()>(&format!("REPLICAOF 127.0.0.1 {}", nowhere.proxy.port()));
     server.proxy.reset_counts();
-    let lookup = thread::spawn(move || client.query::<(u32,)>(pipe().get("warm")));
+    let lookup = thread::spawn(move || lookup(&client));
     eventually("the lookup is repeated twice", || {
         lookup.is_finished() || server.proxy.count(|it| it.name() == "HELLO") > 2
     });
-    assert!(!lookup.is_finished());
+    assert!(!lookup.is_finished(), "{:?}", lookup.join());
     server.query::<()>("REPLICAOF NO ONE");
-    assert_eq!(join_thread(lookup)?, (1,));
+    assert_eq!(join_thread(lookup)?, 1);
     Ok(())
 }
 
-#[test]
-fn lookup_works_behind_a_proxy_that_hangs_up_on_the_question_for_the_role() -> TestResult {
+#[rstest]
+fn lookup_does_not_believe_a_demoted_primary(
+    #[values(get, get_a_value, count_bits)] lookup: Lookup,
+) -> TestResult {
+    let server = ProxiedServer::start();
+    let client = client_with_long_timeouts(server.builder().min_replicas(0));
+    run_script(&client, b"warm")?;
+    assert_waits_out_a_demotion(&server, client, lookup)
+}
+
+/// A proxy that has no server accepts connections, and closes them.
+#[rstest]
+fn outage_does_not_turn_off_the_question_for_the_role(
+    #[values(get, get_a_value)] lookup: Lookup,
+) -> TestResult {
+    let server = ProxiedServer::start();
+    let client = client_with_long_timeouts(server.builder().min_replicas(0));
+    run_script(&client, b"warm")?;
+    let hangup = Action::DisconnectBeforeRequest;
+    let outage = server.proxy.rule(|_: &Request| true, hangup, Times::N(3));
+    assert_eq!(lookup(&client)?, 1);
+    assert_eq!(outage.hits(), 3);
+    assert_waits_out_a_demotion(&server, client, lookup)
+}
+
+#[rstest]
+fn lookup_works_behind_a_proxy_that_hangs_up_on_the_question_for_the_role(
+    #[values(get, get_a_value)] lookup: Lookup,
+) -> TestResult {
     let (server, client) = start();
     let is_question = |request: &Request| request.name() == "HELLO";
     let hangup = server
         .proxy
         .always(is_question, Action::DisconnectBeforeRequest);
-    let lookup = || client.query::<(u32,)>(pipe().get("warm"));
-    assert_eq!(lookup()?, (1,));
+    assert_eq!(lookup(&client)?, 1);
     let hangups = hangup.hits();
-    assert_eq!(lookup()?, (1,));
+    assert_eq!(lookup(&client)?, 1);
     assert_eq!(hangup.hits(), hangups);
     Ok(())
 }

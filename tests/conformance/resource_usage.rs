@@ -37,8 +37,7 @@ fn uncontended_acquire_and_release_take_one_round_trip_each(env: Env) -> TestRes
     };
     // The release of a client's last guard waits for the same replicas as its acquire.
     let expected = [[1, env.commands_per_acquire]; 2];
-    let is_refresh =
-        |request: &Request| request.name() == "CLUSTER" || request.contains("replication");
+    let is_refresh = |request: &Request| request.name() == "CLUSTER" || is_survey(request);
     let refreshes = env.proxy().always(is_refresh, Action::DelayReply(ms(0)));
     for lock in [&env.lock, &fixed, &capped] {
         for (i, method) in all_methods().enumerate() {

@@ -10,7 +10,8 @@ use crate::deployment::helpers::*;
 const GUIDE: &str = include_str!("../../src/guide/servers.md");
 
 /// Locks work without these, with less protection or speed, or with fewer ways to inspect them.
-const OPTIONAL: [&str; 8] = [
+const OPTIONAL: [&str; 9] = [
+    "hello",
     "blpop",
     "rpush",
     "info",

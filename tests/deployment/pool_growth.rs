@@ -60,8 +60,7 @@ fn transactions_use_the_connections_that_the_server_has_room_for(
     let redis = server_with_limit(limit);
     let client = client_with_long_timeouts(configure(redis.builder()));
     assert_eq!(concurrent_transactions(&redis, &client, expected), expected);
-    let asks_for_settings =
-        |request: &Request| request.name() == "INFO" && !request.contains("replication");
+    let asks_for_settings = |request: &Request| request.name() == "INFO" && !is_survey(request);
     assert_eq!(redis.proxy.count(asks_for_settings), 1);
 }
 

@@ -26,10 +26,14 @@ pub(crate) enum Capability {
     Wait,
     /// It answers `INFO`.
     Info,
+    /// Its `INFO` accepts several sections.
+    Sections,
     /// It knows `INFO`, even if this user may not call that. Proxies do not.
     KnowsInfo,
     /// It does not hang up on `HELLO`.
     Hello,
+    /// It has not hung up on a new connection that began with `HELLO`.
+    HelloFirst,
 }
 
 pub(super) struct Answer {

@@ -47,6 +47,8 @@ pub(crate) struct Connection {
     socket: Socket,
     lineage: Lineage,
     opened_at: BootTime,
+    /// The same moment, on the clock that orders events.
+    created_at: Instant,
     /// Set once a request has succeeded. Connecting proves less, because a server at its connection
     /// limit accepts a socket first, and only then turns it away.
     working: Option<Counted>,
@@ -76,6 +78,45 @@ impl Connection {
         counter: Counter,
         budget: Budget,
     ) -> Result<Self, Failure> {
+        let dial = || Self::dial(endpoint, counter.clone(), budget);
+        let connection = dial()?;
+        if !endpoint.checks_role || connection.has(Capability::Hello) == Some(false) {
+            return Ok(connection);
+        }
+        let checked = connection.ask_for_role(dial, budget);
+        checked.map_err(|failure| failure.with_delivery(Delivery::NotApplied))
+    }
+
+    /// Asks for the [`role`] on a new connection, and returns that or another from `dial`.
+    ///
+    /// Some proxies hang up on the question, but so does any that has no server. After a hangup, the
+    /// question therefore waits for a `PING`, and counts as the cause only if the server answers one
+    /// afterward too.
+    fn ask_for_role(
+        mut self,
+        dial: impl FnOnce() -> Result<Self, Failure>,
+        budget: Budget,
+    ) -> Result<Self, Failure> {
+        let question = role::question().get_packed_command();
+        if self.has(Capability::HelloFirst) != Some(false) {
+            self.awaits_role = true;
+            self.write(&question)?;
+            return Ok(self);
+        }
+        self.check_alive(budget)?;
+        self.begin(&question, budget)?;
+        if let Some(reply) = self.read_unless_hung_up()? {
+            self.record(Capability::HelloFirst, true);
+            role::conclude(Ok(reply)).map_err(|error| self.handle_error(error))?;
+            return Ok(self);
+        }
+        let mut next = dial()?;
+        next.check_alive(budget)?;
+        next.record(Capability::Hello, false);
+        Ok(next)
+    }
+
+    fn dial(endpoint: &Arc<Endpoint>, counter: Counter, budget: Budget) -> Result<Self, Failure> {
         // Read the counts before connecting, because a failover can overtake the attempt:
         //
         // 1. This thread begins to connect to the old primary.
@@ -95,7 +136,7 @@ impl Connection {
             }
             failure.with_delivery(Delivery::NotApplied)
         })?;
-        let mut connection = Self {
+        Ok(Self {
             endpoint: endpoint.clone(),
             counter,
             lineage: Lineage {
@@ -108,17 +149,12 @@ impl Connection {
             working: None,
             is_broken: false,
             timeout: Duration::ZERO,
+            created_at: Instant::now(),
             sent_at: None,
             abandoned: VecDeque::new(),
             awaits_role: false,
             open_transaction: None,
-        };
-        if endpoint.checks_role && connection.has(Capability::Hello) != Some(false) {
-            connection.awaits_role = true;
-            let sent = connection.write(&role::question().get_packed_command());
-            sent.map_err(|failure| failure.with_delivery(Delivery::NotApplied))?;
-        }
-        Ok(connection)
+        })
     }
 
     pub(crate) fn address(&self) -> Arc<str> {
@@ -156,8 +192,8 @@ impl Connection {
         self.lineage.term
     }
 
-    pub(crate) fn opened_at(&self) -> BootTime {
-        self.opened_at
+    pub(crate) fn created_at(&self) -> Instant {
+        self.created_at
     }
 
     /// Returns whether the server has `capability`, if that is known.
@@ -469,9 +505,8 @@ impl Connection {
     fn recv(&mut self, timeout: Duration) -> RedisResult<Value> {
         if self.awaits_role {
             let received = self.socket.recv(timeout);
-            // Some proxies hang up on a command that they do not know.
             if matches!(&received, Err(error) if error.is_connection_dropped()) {
-                self.record(Capability::Hello, false);
+                self.record(Capability::HelloFirst, false);
             }
             role::conclude(received)?;
             self.awaits_role = false;

@@ -113,7 +113,7 @@ impl BlockingConnection {
         request.is_slow = true;
         let replicas = self.pool.replicas.clone();
         let connection = self.pooled.managed.connection().ok()?;
-        script::send(connection, &replicas, acquire, &mut request);
+        script::send(connection, &replicas, &mut request);
         let wakeup = request.replies.remove(0);
         let reply = script::conclude(&replicas, acquire, request);
 

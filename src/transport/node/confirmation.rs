@@ -15,7 +15,7 @@
 //!
 //! | Sign | A reply that the caller relies on | Any other |
 //! |---|---|---|
-//! | A *shortfall*: a promoted replica acknowledges no write | Is *held* until `replicas` has a verdict | Counts, but not what it says about the holder. A release or a rollback is tracked until the replicas have it |
+//! | A *shortfall*: a promoted replica acknowledges no write, and ends its link | Is *held* until `replicas` has a verdict | Counts, but not what it says about the holder. A release or a rollback is tracked until the replicas have it |
 //! | A stall, which `connection/health.rs` measures | If it is durable, is held until a failover would be known. Holding a grant would delay every call after any stall | Counts, but a release is repeated in the background |
 
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use std::thread;
 use std::time::Instant;
 
 use super::hold::Hold;
-use super::replica_wait::Acks;
 use super::replicas::{Inquiry, Replicas};
 use crate::error::Delivery;
 use crate::transport::command::KeyGroup;
 use crate::transport::connection::Term;
+use crate::transport::replication::Acks;
 use crate::transport::{Budget, Command, Failure, Scope};
 
 /// A reply that does not count yet. Its fields are private, so that nobody can use it regardless.
@@ -40,7 +40,7 @@ pub(crate) struct Reply<T> {
     term: Term,
     /// `None` unless a `WAIT` has followed the request.
     acks: Option<Result<Acks, Failure>>,
-    /// Whether a survey of the replicas has gone along.
+    /// Whether a survey of the replicas has gone ahead of it.
     has_survey: bool,
 }
 
@@ -121,7 +121,7 @@ impl<T> Reply<T> {
     pub(in crate::transport) fn confirm(
         mut self,
         operation: &(impl Operation<Reply = T> + ?Sized),
-        replicas: &Arc<Replicas>,
+        replicas: &Replicas,
         hold: &dyn Hold,
     ) -> Result<T, Failure> {
         let stakes = operation.stakes(&self.value);
@@ -142,16 +142,16 @@ impl<T> Reply<T> {
         match self.notice_shortfall(operation, replicas) {
             Some(inquiry) if stakes.replicas == Scope::All => inquiry.await_verdict(hold)?,
             None if stakes.replicas == Scope::All => {
-                replicas.record_acknowledged(self.term, self.budget.began_at)
+                replicas.record_admitted(self.term, self.budget.began_at)
             }
             _ => {}
         }
 
         if stakes.replicas == Scope::Minimum
-            && self.has_survey
+            && replicas.are_all_awaited()
             && let Some(keys) = stakes.written
         {
-            replicas.check_renewal(self.term, keys, self.budget);
+            replicas.check_renewal(self.term, keys, self.has_survey, self.budget);
         }
 
         if stakes.is_durable
@@ -177,36 +177,32 @@ impl<T> Reply<T> {
     pub(super) fn notice_shortfall(
         &self,
         operation: &(impl Operation<Reply = T> + ?Sized),
-        replicas: &Arc<Replicas>,
+        replicas: &Replicas,
     ) -> Option<Arc<Inquiry>> {
         let stakes = operation.stakes(&self.value);
         let acks = match (&self.acks, stakes.replicas) {
             // A `WAIT` for the minimum says nothing about the others.
             (Some(Err(_)), _) | (_, Scope::Minimum) => return None,
             (Some(Ok(acks)), _) => *acks,
-            (None, Scope::All) => Acks::none(),
+            (None, Scope::All) => Acks::none(Instant::now()),
             (None, _) => return None,
         };
-        let keys = stakes.written?;
-        if replicas.suffice(self.term, acks) {
-            return None;
-        }
-        replicas.check_anchored_by(self.term, acks.sent_at);
-        Some(replicas.inquire(self.term, keys, acks.written_at))
+        replicas.judge(self.term, stakes.written?, acks)
     }
 
     /// Gives `hold` the outlook of the write, unless the replicas are known to have it. If they have,
     /// they also have the earlier ones.
-    fn track(&self, replicas: &Arc<Replicas>, hold: &dyn Hold) {
+    fn track(&self, replicas: &Replicas, hold: &dyn Hold) {
+        let none = Acks::none(Instant::now());
         let acks = match self.acks {
             Some(Ok(acks)) => acks,
-            _ => Acks::none(),
+            _ => none,
         };
-        if replicas.expected(self.term) == Some(0) {
+        if replicas.admit(self.term, none) {
             return;
         }
-        if replicas.suffice(self.term, acks) {
-            return replicas.record_acknowledged(self.term, self.budget.began_at);
+        if replicas.admit(self.term, acks) {
+            return replicas.record_admitted(self.term, self.budget.began_at);
         }
         hold.track(replicas.outlook(self.term, acks.written_at));
     }

@@ -7,7 +7,7 @@
 //! | State | Ends when |
 //! |---|---|
 //! | Unanswered | Each of its commands has a reply, or the socket is closed |
-//! | Awaiting replicas | The `WAIT` behind it has a reply, or the socket is closed. A request skips this if it has failed, or if there is no `WAIT` |
+//! | Awaiting replicas | The `WAIT` behind it has a reply, and so has any survey behind that, or the socket is closed. A request skips this if it has failed, or if there is no `WAIT` |
 //! | Finished | The driver takes it, and may send it again |
 
 use std::borrow::BorrowMut;
@@ -60,7 +60,7 @@ impl<R: BorrowMut<Request>> Exchange<R> {
             self.unanswered.push_back(request);
         }
         if let Some(wait) = wait {
-            bytes.extend(wait.encode());
+            wait.encode(&mut bytes);
             self.wait = Some((wait, Instant::now()));
         }
         // A request without commands only asks about the socket's earlier writes.
@@ -84,8 +84,11 @@ impl<R: BorrowMut<Request>> Exchange<R> {
             self.advance();
             return Ok(());
         }
-        let (wait, written_at) = self.wait.take().expect("a reply is expected");
-        let acks = wait.conclude(written_at, reply);
+        let (wait, written_at) = self.wait.as_mut().expect("a reply is expected");
+        let Some(acks) = wait.receive(*written_at, reply) else {
+            return Ok(());
+        };
+        self.wait = None;
         for mut request in self.awaiting_replicas.drain(..) {
             request.borrow_mut().acks = Some(acks.clone());
             self.finished.push_back(request);

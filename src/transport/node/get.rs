@@ -1,10 +1,12 @@
 //! Reads a string without a fence.
 
+use std::mem;
+
 use redis::Value;
 
 use super::confirmation::{Operation, Reply, Stakes};
 use super::routing::Addressing;
-use super::{Node, direct};
+use super::{Node, direct, lookup};
 use crate::transport::budget::Budget;
 use crate::transport::command::Scope;
 use crate::transport::failure::Failure;
@@ -31,14 +33,19 @@ impl Node {
         key: &str,
         budget: Budget,
     ) -> Result<Reply<Option<Vec<u8>>>, Failure> {
-        self.run_idempotent(budget, |connection| {
-            let mut commands = redis::pipe();
-            addressing.prepare(&mut commands);
-            commands.get(key);
-            let value = match direct::send_all(connection, commands, budget)
-                .pop()
-                .transpose()?
-            {
+        let mut commands = redis::pipe();
+        addressing.prepare(&mut commands);
+        commands.get(key);
+        let mut pooled = self.pool.checkout(budget)?;
+        let mut is_retry = false;
+        direct::run_idempotent(&self.endpoint, budget, || {
+            self.pool.connect(&mut pooled, budget)?;
+            if mem::replace(&mut is_retry, true) {
+                lookup::check_role(&self.pool, &mut pooled, budget)?;
+            }
+            let connection = pooled.managed.connection()?;
+            let reply = lookup::send(connection, &commands, budget)?.pop();
+            let value = match reply.map(|reply| connection.check(reply)).transpose()? {
                 Some(Value::Nil) => Ok(None),
                 Some(Value::BulkString(data)) => Ok(Some(data)),
                 _ => connection.close_if_malformed(Err(Failure::malformed(&self.address(), "GET"))),

@@ -1,74 +1,101 @@
 //! Waits for replicas with `WAIT`, which covers every earlier write on its own socket.
 //!
-//! It follows those writes in the same round trip. If fewer replicas acknowledge than `min_replicas`
-//! requires, the request fails. If only optional ones are missing, [`replicas`](super::replicas)
-//! decides whether its reply counts.
+//! It follows those writes in the same round trip, and a survey of the replicas may follow it. If
+//! fewer replicas acknowledge than `min_replicas` requires, the request fails. If only optional ones
+//! are missing, [`replicas`](super::replicas) decides whether its reply counts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use redis::Value;
 
-use super::primacy::Primacy;
-use super::replica_warnings::Warnings;
+use super::replicas::{Replicas, question};
 use crate::error::{Delivery, Error, ErrorKind};
-use crate::transport::connection::Capability;
+use crate::transport::connection::{Capability, Term};
 use crate::transport::failure::{Cause, Failure};
+use crate::transport::replication::{Acks, Trailer};
 
-/// How many replicas have acknowledged a write.
-#[derive(Clone, Copy)]
-pub(super) struct Acks {
-    pub(super) count: u32,
-    /// When the write was sent, and when the primary had applied it at the latest.
-    pub(super) sent_at: Instant,
-    pub(super) written_at: Instant,
-}
-
-impl Acks {
-    /// For a write whose reply has just arrived, and that no `WAIT` has followed.
-    pub(super) fn none() -> Self {
-        let now = Instant::now();
-        Self {
-            count: 0,
-            sent_at: now,
-            written_at: now,
-        }
-    }
-}
-
-/// One `WAIT` command. It is never resent, because on a new socket it would succeed without
-/// confirming anything.
+/// The commands of one [`Trailer`]. They are never resent, because on a new socket a `WAIT` would
+/// succeed without confirming anything.
 pub(super) struct ReplicaWait {
-    pub(super) primacy: Arc<Primacy>,
-    pub(super) warnings: Arc<Warnings>,
-    /// The number to wait for.
-    pub(super) wanted: u32,
-    /// The number below which the request fails.
-    pub(super) required: u32,
+    replicas: Arc<Replicas>,
+    term: Term,
+    trailer: Trailer,
+    /// The number of replicas below which the request fails.
+    required: u32,
     /// How long the server waits.
     pub(super) duration: Duration,
     /// When this was created, which is just before it is sent together with its writes.
-    pub(super) sent_at: Instant,
+    sent_at: Instant,
+    /// The result of the `WAIT`, until the survey behind it has a reply too.
+    count: Option<Result<u32, Failure>>,
 }
 
 impl ReplicaWait {
-    pub(super) fn encode(&self) -> Vec<u8> {
-        // To `WAIT`, zero means forever.
-        let millis = self.duration.as_millis().max(1);
-        redis::cmd("WAIT")
-            .arg(self.wanted)
-            .arg(millis)
-            .get_packed_command()
+    pub(super) fn new(
+        replicas: Arc<Replicas>,
+        term: Term,
+        trailer: Trailer,
+        required: u32,
+        duration: Duration,
+    ) -> Self {
+        Self {
+            replicas,
+            term,
+            trailer,
+            required,
+            duration,
+            sent_at: Instant::now(),
+            count: (trailer.replicas == 0).then_some(Ok(0)),
+        }
     }
 
-    /// Interprets the `reply`, for writes that the primary had applied by `written_at`. Every
-    /// failure therefore says that they may have been applied.
-    pub(super) fn conclude(
-        &self,
+    /// Whether this has a `WAIT`, and not only a survey.
+    pub(super) fn waits(&self) -> bool {
+        self.trailer.replicas > 0
+    }
+
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
+        if self.waits() {
+            // To `WAIT`, zero means forever.
+            let millis = self.duration.as_millis().max(1);
+            let mut wait = redis::cmd("WAIT");
+            wait.arg(self.trailer.replicas).arg(millis);
+            wait.write_packed_command(bytes);
+        }
+        if self.trailer.has_survey {
+            question(&self.replicas.primacy.endpoint).write_packed_command(bytes);
+        }
+    }
+
+    /// Takes the next `reply`, for writes that the primary had applied by `written_at`. Returns the
+    /// result once no further reply is expected.
+    pub(super) fn receive(
+        &mut self,
         written_at: Instant,
         reply: Result<Value, Failure>,
-    ) -> Result<Acks, Failure> {
-        let endpoint = &self.primacy.endpoint;
+    ) -> Option<Result<Acks, Failure>> {
+        let mut is_surveyed = None;
+        if self.count.is_some() {
+            let reply = reply.as_ref();
+            is_surveyed = Some(self.replicas.record_answer(self.term, self.sent_at, reply));
+        } else {
+            self.count = Some(self.conclude(written_at, reply));
+        }
+        if self.trailer.has_survey && is_surveyed.is_none() {
+            return None;
+        }
+        Some(self.count.take()?.map(|count| Acks {
+            count,
+            is_surveyed,
+            sent_at: self.sent_at,
+            written_at,
+        }))
+    }
+
+    /// Interprets the `reply` to the `WAIT`. Every failure says that the writes may have been applied.
+    fn conclude(&self, written_at: Instant, reply: Result<Value, Failure>) -> Result<u32, Failure> {
+        let endpoint = &self.replicas.primacy.endpoint;
         let is_optional = self.required == 0;
         let count = match reply {
             Ok(Value::Int(count)) => count.try_into().unwrap_or(0),
@@ -83,20 +110,16 @@ impl ReplicaWait {
             Err(failure) => return Err(failure.with_delivery(Delivery::MaybeApplied)),
         };
         let delay = written_at.elapsed();
-        if count >= self.wanted {
-            self.warnings.acknowledged(delay);
+        if count >= self.trailer.replicas {
+            self.replicas.warnings.acknowledged(delay);
         }
         if count >= self.required {
             // A wait for optional replicas is either brief or the prober's, which reports its own.
             if !is_optional {
-                self.warnings.waited(delay);
+                self.replicas.warnings.waited(delay);
             }
             endpoint.health.record_replica_wait(delay);
-            return Ok(Acks {
-                count,
-                sent_at: self.sent_at,
-                written_at,
-            });
+            return Ok(count);
         }
         let address = endpoint.address();
         let message = format!(

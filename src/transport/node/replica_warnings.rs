@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use crate::telemetry::Reporter;
 use crate::timing::MAX_REPLICA_LAG;
 use crate::transport::connection::Endpoint;
+use crate::transport::replication::{BRIEF_WAIT, Warning};
 
 /// A replica is slow if it takes longer than this to acknowledge, this many times in a row.
 const SLOW_REPLICA: Duration = Duration::from_millis(50);
@@ -83,12 +84,27 @@ impl Warnings {
         }
     }
 
-    pub(super) fn left_behind(&self, acknowledged: u32, expected: u32) {
-        self.reporter.warn_about_replicas(format!(
-            "only {acknowledged} of {expected} replicas of {} acknowledge writes; \
-             continuing without the others until they catch up, so promoting one can lose locks",
-            self.endpoint.address()
-        ));
+    pub(super) fn report(&self, warning: Warning) {
+        let address = self.endpoint.address();
+        match warning {
+            Warning::Probed { taken, waited } => {
+                // If the probe is quick, the time since the write has gone into something else.
+                if taken >= BRIEF_WAIT + self.endpoint.health.latency() {
+                    self.waited(waited);
+                }
+            }
+            Warning::Departure => self.reporter.warn_about_replicas(format!(
+                "pausing for up to two seconds to rule out a failover, because a replica or a \
+                 backup has disconnected from {address} or has reconnected"
+            )),
+            Warning::LeftBehind {
+                acknowledged,
+                expected,
+            } => self.reporter.warn_about_replicas(format!(
+                "only {acknowledged} of {expected} replicas of {address} acknowledge writes; \
+                 continuing without the others until they catch up, so promoting one can lose locks"
+            )),
+        }
     }
 
     pub(super) fn cannot_wait(&self) {

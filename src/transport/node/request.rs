@@ -5,14 +5,13 @@ use std::time::Instant;
 
 use redis::Value;
 
-use super::replica_wait::Acks;
 use crate::error::Delivery;
 use crate::transport::budget::Budget;
-use crate::transport::command::{Command, Lane};
+use crate::transport::command::{Command, Lane, Scope};
 use crate::transport::connection::{Endpoint, Term};
 use crate::transport::failure::{Cause, Failure};
 use crate::transport::invocation::Invocation;
-use crate::util::counter::Counted;
+use crate::transport::replication::Acks;
 
 /// Gives a request at most one more attempt, on another socket to the same node.
 #[derive(Default)]
@@ -67,8 +66,10 @@ pub(super) struct Request {
     pub(super) needs_eviction_check: bool,
     /// Whether the server delays the first reply on purpose, so that it says nothing about the link.
     pub(super) is_slow: bool,
-    /// Set if the first command is the question about the replicas.
-    pub(super) survey: Option<Counted>,
+    /// The replicas that the script needs.
+    pub(super) scope: Scope,
+    /// Whether the first command is the question about the replicas.
+    pub(super) has_survey: bool,
     resend: Resend,
 
     // The remaining fields describe the latest attempt.
@@ -98,7 +99,8 @@ impl Request {
             needs_ping: false,
             needs_eviction_check: false,
             is_slow: false,
-            survey: None,
+            scope: Scope::None,
+            has_survey: false,
             resend: Resend::default(),
             since: Instant::now(),
             term: Term::default(),
@@ -118,6 +120,7 @@ impl Request {
         // A blind command must be written even if no reply arrives, and a renewal can simply be
         // repeated.
         request.needs_ping = !policy.is_blind && policy.lane != Lane::Renewals;
+        request.scope = policy.replicas;
         request.needs_eviction_check = policy.needs_eviction_check;
         request.resend.is_safe = policy.is_retry_safe;
         request

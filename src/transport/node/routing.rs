@@ -4,6 +4,7 @@ use super::confirmation::Reply;
 use super::multiplexer::{InFlight, Multiplexer, Outbox};
 use super::pipeline::Pipeline;
 use super::pool::{Pool, Pooled};
+use super::request::Request;
 use super::{Node, script};
 use crate::transport::budget::Budget;
 use crate::transport::command::{Command, Lane, Scope};
@@ -55,7 +56,8 @@ impl Node {
             _ => self.pool.try_checkout(budget)?,
         };
         if let Some(pooled) = own_connection {
-            let mut request = script::request(command, &self.replicas, budget);
+            let mut request = Request::script(command, budget);
+            script::add_survey(&mut request, &self.replicas);
             addressing.prepare(&mut request.commands);
             return script::execute(&self.pool, pooled, &self.replicas, command, request);
         }

@@ -1,7 +1,5 @@
 //! Takes a script from its request to the result of its command.
 
-use std::sync::Arc;
-
 use redis::Value;
 
 use super::confirmation::Reply;
@@ -11,24 +9,18 @@ use super::preparation::prepare;
 use super::replicas::{Replicas, question};
 use super::request::Request;
 use crate::error::{Delivery, Error, ErrorKind, KeyProblem};
-use crate::transport::budget::Budget;
-use crate::transport::command::{Command, Scope};
+use crate::transport::command::Command;
 use crate::transport::connection::{Connection, Endpoint};
 use crate::transport::failure::{Cause, Failure};
 
-/// Returns the request for `command`. If a survey of the `replicas` is due, it goes along.
-pub(super) fn request(command: &impl Command, replicas: &Arc<Replicas>, budget: Budget) -> Request {
-    let mut request = Request::script(command, budget);
-    request.survey = match command.policy().replicas {
-        Scope::All => replicas.take_survey(),
-        // Elsewhere, a renewal asks the sentinels or is redirected.
-        Scope::Minimum if replicas.has_one_address() => replicas.take_survey(),
-        _ => None,
-    };
-    if request.survey.is_some() {
-        request.commands.add_command(question());
+/// Makes `request`, which must have no other command yet, take a survey of the `replicas` along if
+/// that is due.
+pub(super) fn add_survey(request: &mut Request, replicas: &Replicas) {
+    if !request.has_survey && replicas.take_survey_for(request.scope) {
+        request.has_survey = true;
+        let question = question(&replicas.primacy.endpoint);
+        request.commands.add_command(question);
     }
-    request
 }
 
 /// Sends the `request` for `command` on the caller's thread, as often as that takes.
@@ -48,7 +40,7 @@ pub(super) fn execute<C: Command>(
             eviction_check,
             request.budget,
         ) {
-            Ok(connection) => send(connection, replicas, command, &mut request),
+            Ok(connection) => send(connection, replicas, &mut request),
             Err(failure) => request.fail(failure),
         }
         if !request.prepare_resend(pool.endpoint()) {
@@ -62,15 +54,15 @@ pub(super) fn execute<C: Command>(
     }
 }
 
-/// Makes one attempt at the `request` for `command`, with the `WAIT` that this needs.
-pub(super) fn send(
-    connection: &mut Connection,
-    replicas: &Replicas,
-    command: &impl Command,
-    request: &mut Request,
-) {
-    let scope = command.policy().replicas;
-    let wait = replicas.wait(scope, connection.term(), request.budget.io_timeout());
+/// Makes one attempt at `request`, with the `WAIT` that this needs.
+pub(super) fn send(connection: &mut Connection, replicas: &Replicas, request: &mut Request) {
+    let timeout = request.budget.io_timeout();
+    let wait = replicas.wait(
+        request.scope,
+        request.has_survey,
+        connection.term(),
+        timeout,
+    );
     direct::send(connection, request, wait);
 }
 
@@ -83,15 +75,9 @@ pub(super) fn conclude<C: Command>(
 ) -> Result<Reply<C::Reply>, Failure> {
     let endpoint = &replicas.primacy.endpoint;
     let reply = request.replies.pop().expect("the request has finished");
-    let has_survey = request.survey.is_some();
+    let has_survey = request.has_survey;
     if has_survey && let Some(answer) = request.replies.first() {
-        match answer {
-            // The error reply of a busy server says nothing about the question.
-            Err(failure)
-                if failure.is_transient()
-                    && !matches!(failure.cause, Cause::Disconnected | Cause::TimedOut) => {}
-            answer => replicas.record_answer(request.term, answer.as_ref().ok()),
-        }
+        replicas.record_answer(request.term, request.since, answer.as_ref());
     }
     let result = parse_reply(endpoint, command, reply);
     let value = resolve_retry(endpoint, command, request.earlier_delivery(), result)?;

@@ -8,6 +8,7 @@ use crate::error::Delivery;
 use crate::transport::budget::Budget;
 use crate::transport::connection::Capability;
 use crate::transport::failure::Failure;
+use crate::util::info::lists_replicas;
 
 /// The lowest `maxclients` that counts as [`Capability::ManyClients`].
 const MANY_CLIENTS: u64 = 5000;
@@ -28,6 +29,11 @@ pub(super) fn query(pool: &Pool, pooled: &mut Pooled, budget: Budget) -> Result<
     connection.record(Capability::Info, info.is_some());
     connection.record(Capability::KnowsInfo, knows_info);
     let info = info.unwrap_or_else(|| InfoDict::new(""));
+    let version = info.get::<String>("redis_version").unwrap_or_default();
+    let major = version.split('.').next().and_then(|it| it.parse().ok());
+    // A server without a real list is probably behind a proxy, which may accept only one section.
+    let has_sections = major >= Some(7) && lists_replicas(&info);
+    connection.record(Capability::Sections, has_sections);
     let has_room = info.get("maxclients") >= Some(MANY_CLIENTS);
     connection.record(Capability::ManyClients, has_room);
     if eviction_risk(&info).is_none() {

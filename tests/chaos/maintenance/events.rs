@@ -19,7 +19,8 @@ const STALL: Duration = ms(1500);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Event {
     PlannedFailover,
-    RollingUpgrade,
+    /// Each server restarts in this many milliseconds.
+    RollingUpgrade(u64),
     /// The address moves this many seconds after the promotion, and the old primary stays writable.
     SwitchAfter(u64),
     ReplicaIsBusy,
@@ -34,7 +35,7 @@ impl Event {
     pub(super) fn fails_over(self) -> bool {
         matches!(
             self,
-            Event::PlannedFailover | Event::RollingUpgrade | Event::SwitchAfter(_)
+            Event::PlannedFailover | Event::RollingUpgrade(_) | Event::SwitchAfter(_)
         )
     }
 
@@ -46,7 +47,7 @@ impl Event {
         };
         match self {
             Event::PlannedFailover => runbook::fail_over(servers),
-            Event::RollingUpgrade => runbook::upgrade(servers),
+            Event::RollingUpgrade(downtime) => runbook::upgrade(servers, ms(downtime)),
             Event::SwitchAfter(seconds) => switch_after(secs(seconds), servers, traffic),
             Event::ReplicaIsBusy => {
                 for _ in 0..2 {

@@ -11,6 +11,7 @@ use test_support::prelude::*;
 use super::servers::{Machine, Servers, Topology};
 
 const GUIDE: &str = include_str!("../../../src/guide/operations.md");
+const SENTINEL_DOWNTIME: Duration = secs(3);
 /// The reader supplies this function. Ours asks the test to do the work.
 const UPGRADE: &str = r#"upgrade() { echo "upgrade $1"; read -r _; }"#;
 /// A provider has its own way to fail over.
@@ -28,14 +29,15 @@ fn block_with(text: &str) -> &'static str {
 
 pub(super) fn fail_over(servers: &Servers) {
     let script = r#"for replica in $REPLICAS; do wait_for_sync "$replica"; done; fail_over"#;
-    run(servers, script);
+    run(servers, script, Duration::ZERO);
 }
 
-pub(super) fn upgrade(servers: &Servers) {
-    run(servers, block_with("upgrade \"$PRIMARY\""));
+/// Each server of the shard takes `downtime` to restart.
+pub(super) fn upgrade(servers: &Servers, downtime: Duration) {
+    run(servers, block_with("upgrade \"$PRIMARY\""), downtime);
     if servers.topology == Topology::Sentinel {
         for sentinel in &servers.voters {
-            sentinel.restart(servers.downtime);
+            sentinel.restart(SENTINEL_DOWNTIME);
             let command = format!("SENTINEL CKQUORUM {SERVICE_NAME}");
             eventually_within(STOCK_TIMEOUT, "the sentinels have a quorum", || {
                 try_query::<()>(&mut sentinel.server.connection(), &command).is_ok()
@@ -69,7 +71,7 @@ fn shell(primary: &Server, script: &str) -> Command {
 }
 
 /// Runs `script`, which fails over once.
-fn run(servers: &Servers, script: &str) {
+fn run(servers: &Servers, script: &str, downtime: Duration) {
     servers.wait_until_replaceable();
     let fail_over = match servers.topology {
         Topology::Sentinel => block_with("SENTINEL FAILOVER"),
@@ -105,7 +107,7 @@ fn run(servers: &Servers, script: &str) {
             Err(RecvTimeoutError::Timeout) => panic!("the script is stuck"),
         };
         if let Some(url) = line.strip_prefix("upgrade ") {
-            servers.at(url).restart(servers.downtime);
+            servers.at(url).restart(downtime);
         } else if line == "switch" {
             servers.switch_address();
         } else {
@@ -152,13 +154,13 @@ fn replica_with_a_link_is_not_in_sync_until_it_has_the_latest_write() {
 #[test]
 #[ignore = "needs a quiet machine"]
 fn serial_quiet_upgrade_pauses_for_a_quick_restart_only_while_that_lasts() -> TestResult {
-    let mut servers = Servers::start(Topology::Sentinel, 1);
-    servers.downtime = secs(2);
+    let servers = Servers::start(Topology::Sentinel, 1);
+    let downtime = secs(2);
     let mutex = builder_from_spec(&servers.spec()).build()?.mutex("job");
     mutex.lock()?.unlock()?;
     let mut pauses = Vec::new();
     thread::scope(|scope| -> TestResult {
-        let upgrade = scope.spawn(|| upgrade(&servers));
+        let upgrade = scope.spawn(|| upgrade(&servers, downtime));
         while !upgrade.is_finished() {
             let (elapsed, result) = timed(|| mutex.lock()?.unlock());
             result?;
@@ -171,11 +173,7 @@ fn serial_quiet_upgrade_pauses_for_a_quick_restart_only_while_that_lasts() -> Te
     pauses.sort_unstable();
     let failover = pauses.pop().expect("the client pauses");
     assert!(failover <= secs(6));
-    assert!(
-        pauses
-            .iter()
-            .all(|&pause| pause <= servers.downtime + ms(250))
-    );
-    assert!(pauses.iter().sum::<Duration>() <= servers.downtime + secs(1));
+    assert!(pauses.iter().all(|&pause| pause <= downtime + ms(250)));
+    assert!(pauses.iter().sum::<Duration>() <= downtime + secs(1));
     Ok(())
 }

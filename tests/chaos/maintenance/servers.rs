@@ -12,8 +12,6 @@ use test_support::prelude::*;
 pub(super) const TAG: &str = "{b}";
 /// Stands for the part of a configuration file that Sentinel rewrites.
 const SAVED_CONFIG: &str = "saved.conf";
-/// Long enough for clients to stop waiting for a replica.
-const DOWNTIME: Duration = secs(3);
 /// A cluster does not vote to replace one primary twice within two `cluster-node-timeout`s.
 const VOTE_INTERVAL: Duration = secs(30);
 /// How long an address keeps leading to the old primary after a promotion.
@@ -135,8 +133,6 @@ impl Machine {
 
 pub(super) struct Servers {
     pub(super) topology: Topology,
-    /// How long a restart takes.
-    pub(super) downtime: Duration,
     /// A primary and its replicas.
     shard: Vec<Machine>,
     /// The index of the primary.
@@ -183,7 +179,6 @@ impl Servers {
         let address = fronts.first().map(to_primary);
         let this = Self {
             topology,
-            downtime: DOWNTIME,
             shard,
             primary: AtomicUsize::new(0),
             voters,

@@ -38,12 +38,8 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    /// Makes calls before, during and after `scenario`. Without a `ttl`, clients use their default.
-    pub(super) fn during(
-        servers: &Servers,
-        ttl: Option<Duration>,
-        scenario: impl FnOnce(&Traffic) + Send,
-    ) -> Records {
+    /// Makes calls before, during and after `scenario`.
+    pub(super) fn during(servers: &Servers, scenario: impl FnOnce(&Traffic) + Send) -> Records {
         let spec = &servers.spec();
         let traffic = Traffic::default();
         let records = Mutex::new(Records::default());
@@ -54,7 +50,7 @@ impl Traffic {
                 traffic.wait_for_progress();
             });
             for_each(WORKLOADS.into_iter().enumerate(), |(id, workload)| {
-                let mut user = User::new(spec, id, ttl);
+                let mut user = User::new(spec, id);
                 while !scenario.is_finished() {
                     let gate = traffic.gate.read();
                     // A process that never saw the promoted replica cannot know that it is missing.

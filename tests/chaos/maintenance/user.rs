@@ -48,13 +48,9 @@ pub(super) struct User {
 }
 
 impl User {
-    pub(super) fn new(spec: &str, id: usize, ttl: Option<Duration>) -> Self {
-        let mut builder = builder_from_spec(spec);
-        if let Some(ttl) = ttl {
-            builder = builder.ttl(ttl);
-        }
+    pub(super) fn new(spec: &str, id: usize) -> Self {
         Self {
-            client: builder.build().unwrap(),
+            client: builder_from_spec(spec).build().unwrap(),
             id,
             invoked: now(),
             long_holds: VecDeque::new(),
@@ -220,7 +216,7 @@ impl User {
 /// Ends with a release that the next process depends on, and without a `flush`.
 fn call_once() -> TestResult {
     let args = child_args();
-    let mut user = User::new(&args[0], args[1].parse()?, None);
+    let mut user = User::new(&args[0], args[1].parse()?);
     if fastrand::bool() {
         let first = [Workload::Free, Workload::Commit, Workload::Job];
         user.call(fastrand::choice(first).unwrap(), &args[0]);

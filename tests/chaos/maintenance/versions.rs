@@ -15,6 +15,9 @@ use super::servers::{Servers, TAG};
 use super::traffic::Traffic;
 use super::user::shared_list;
 
+/// Long enough for clients to stop waiting for a replica.
+const DOWNTIME: Duration = secs(3);
+
 #[rstest]
 #[case::redis("LEASEHOLD_NEW_REDIS", "redis_version")]
 #[case::valkey("LEASEHOLD_NEW_VALKEY", "valkey_version")]
@@ -42,7 +45,7 @@ fn serial_upgrade_from_redis_6_0_harms_nobody(
     let increment = || guard.transaction::<(u32,)>(pipe().incr(&counter, 1));
     assert_eq!(increment()?, (1,));
 
-    let records = Traffic::during(&servers, None, |_| upgrade_every_machine(&servers));
+    let records = Traffic::during(&servers, |_| upgrade_every_machine(&servers));
 
     for machine in servers.machines() {
         assert_eq!(machine.info(version_field).as_ref(), Some(&new_version));
@@ -56,13 +59,13 @@ fn serial_upgrade_from_redis_6_0_harms_nobody(
 }
 
 fn upgrade_every_machine(servers: &Servers) {
-    runbook::upgrade(servers);
+    runbook::upgrade(servers, DOWNTIME);
     if servers.topology == Cluster {
         // The other shards have no replica to fail over to, and hold no lock. One of them is the
         // only address that a new process has, so none may start meanwhile.
         let _no_new_process = servers.switch.lock();
         for primary in &servers.voters {
-            primary.restart(servers.downtime);
+            primary.restart(DOWNTIME);
         }
     }
 }

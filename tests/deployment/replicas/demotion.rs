@@ -1,5 +1,6 @@
 //! A client whose server is a replica, or becomes one during a call.
 
+use rstest::rstest;
 use test_support::prelude::*;
 
 use super::fixtures::proxied_primary::ProxiedPrimary;
@@ -20,14 +21,18 @@ fn replica_is_read_only_until_promoted() -> TestResult {
     Ok(join_thread(waiter)?)
 }
 
-#[test]
+/// A proxy that has no server yet hangs up on the question for the role too.
+#[rstest]
 #[ignore = "long level"]
-fn writable_replica_grants_no_lock() -> TestResult {
+fn writable_replica_grants_no_lock(#[values(0, 1)] hangups: usize) -> TestResult {
     let servers = ProxiedPrimary::start();
     servers
         .replica()
         .query::<()>("CONFIG SET replica-read-only no");
-    let port = servers.replica().port();
+    let proxy = Proxy::to(servers.replica());
+    let hangup = Action::DisconnectBeforeRequest;
+    proxy.rule(named("HELLO"), hangup, Times::N(hangups));
+    let port = proxy.port();
     let builder = servers.fixture.builder().min_replicas(0);
     let client = builder
         .address_mapping(move |host, _| (host.to_owned(), port))

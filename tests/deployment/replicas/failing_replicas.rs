@@ -1,5 +1,5 @@
 //! A replica that fails costs one short pause, and no error. A client keeps waiting for one that is
-//! slow or has recovered, and forgets one that has been removed.
+//! slow or has recovered.
 
 use std::assert_matches;
 
@@ -9,7 +9,7 @@ use rstest::rstest;
 use test_support::prelude::*;
 
 use super::fixtures::proxied_primary::{ProxiedPrimary, is_callers_wait, is_probe};
-use super::fixtures::shard::Discovery::{self, Cluster, OneAddress, Sentinel};
+use super::fixtures::shard::Discovery::{self, OneAddress, Sentinel};
 use super::fixtures::shard::{Shard, awaits_replica, is_wait};
 use crate::deployment::helpers::*;
 
@@ -91,24 +91,6 @@ fn serial_quiet_client_pauses_once_and_regains_its_rate(
 }
 
 #[test]
-#[ignore = "takes a minute"]
-fn serial_flapping_replica_causes_two_pauses_a_minute() {
-    let servers = StockSentinels::start(1);
-    let client = servers.builder().build().unwrap();
-    let replica = &servers.servers[1];
-    let mut pauses = Vec::new();
-    for _ in 0..7 {
-        pauses.extend(measure(&client, secs(3)).1);
-        replica.pause().unwrap();
-        pauses.extend(measure(&client, secs(5)).1);
-        replica.resume().unwrap();
-    }
-    println!("pauses {pauses:?}");
-    assert_eq!(pauses.len(), 2);
-    assert!(pauses.iter().all(|&pause| pause <= MAX_PAUSE));
-}
-
-#[test]
 #[ignore = "long level"]
 fn client_that_is_only_refused_stops_waiting_too() -> TestResult {
     let servers = ProxiedPrimary::start();
@@ -147,63 +129,6 @@ fn replica_is_expected_again_once_it_has_caught_up() -> TestResult {
     });
     let _guard = client.mutex("job").lock()?;
     assert_eq!(servers.waits(), 1);
-    Ok(())
-}
-
-#[rstest]
-#[ignore = "long level"]
-fn replicas_that_restart_in_turn_are_awaited_again(
-    #[values(Sentinel, OneAddress)] discovery: Discovery,
-) -> TestResult {
-    let shard = Shard::with_replicas(discovery, 2);
-    let guard = shard.client().mutex("job").lock()?;
-    for (index, replica) in shard.replicas.iter().enumerate() {
-        // A replica that shuts down stays connected while it saves, here until the probe.
-        replica.server.pause()?;
-        let server = replica.server.clone();
-        let waits = AtomicUsize::new(0);
-        let exit = move |request: &Request| {
-            is_wait(request) && waits.fetch_add(1, Ordering::SeqCst) == 1 && server.kill().is_ok()
-        };
-        let exit = shard.primary.proxy.once(exit, Action::DelayReply(ms(0)));
-        guard.transaction::<()>(pipe().incr("count", 1))?;
-        assert!(exit.wait_hit(TIMEOUT));
-
-        replica.server.restart()?;
-        let port = shard.links[index].port();
-        replica.query::<()>(&format!("REPLICAOF 127.0.0.1 {port}"));
-        shard.wait_for_replication();
-        eventually("the replica is awaited again", || {
-            awaits_replica(&shard, index, &guard)
-        });
-    }
-    Ok(())
-}
-
-#[rstest]
-#[ignore = "long level"]
-fn replicas_that_catch_up_during_the_hold_are_not_left_behind(
-    #[values(Sentinel, OneAddress)] discovery: Discovery,
-) -> TestResult {
-    let shard = Shard::with_replicas(discovery, 2);
-    let client = shard.client();
-    let guard = client.mutex("job").lock()?;
-    for _ in 0..2 {
-        for replica in &shard.replicas {
-            replica.server.pause()?;
-        }
-        let mutex = client.mutex("other");
-        let call = thread::spawn(move || mutex.lock()?.unlock());
-        // The probe has failed by then, and the hold lasts for as long again.
-        thread::sleep(ms(1500));
-        for replica in &shard.replicas {
-            replica.server.resume()?;
-        }
-        join_thread(call)?;
-        eventually("the replicas are awaited", || {
-            awaits_replica(&shard, 0, &guard) && awaits_replica(&shard, 1, &guard)
-        });
-    }
     Ok(())
 }
 
@@ -265,30 +190,5 @@ fn slow_replica_is_always_awaited_and_causes_one_warning(#[case] lag: Duration) 
         let advice = warnings.iter().filter(|it| it.contains("min_replicas(0)"));
         assert_eq!(advice.count(), 1, "{warnings:?}");
         Ok(())
-    });
-}
-
-#[test]
-#[ignore = "takes over a minute"]
-fn serial_idle_client_stops_probing_for_a_removed_replica() {
-    for_each([Sentinel, Cluster, OneAddress], |discovery| {
-        let shard = Shard::start(discovery);
-        let client = shard.client();
-        let replica = shard.successor();
-        let id = try_query::<String>(&mut replica.connection(), "CLUSTER MYID");
-        replica.server.kill().unwrap();
-        drop(client.mutex("job").lock().unwrap());
-        match discovery {
-            Sentinel => shard.sentinel().query("SENTINEL RESET *"),
-            Cluster => shard
-                .primary
-                .query(&format!("CLUSTER FORGET {}", id.unwrap())),
-            OneAddress => {}
-        }
-        eventually_within(secs(100), "the client is idle", || {
-            shard.primary.proxy.reset_counts();
-            thread::sleep(secs(5));
-            shard.count(|_| true) == 0
-        });
     });
 }

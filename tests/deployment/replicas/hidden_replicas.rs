@@ -188,6 +188,7 @@ fn new_connection_vouches_for_no_earlier_write(#[case] counts_first: bool) -> Te
         // A connection that has worked, and then breaks, makes the client replace all of them.
         client.ping().unwrap();
         shard.fail_over();
+        shard.demote();
         wait_for_replicas(&shard.successor().server, 1);
         let broken = proxy.once(named("PING"), Action::DisconnectBeforeRequest);
         client.ping().unwrap();

@@ -4,6 +4,7 @@ mod counting;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod dead_primary;
 mod demotion;
+mod departures;
 mod durability;
 mod failing_replicas;
 mod fixtures;

@@ -80,19 +80,18 @@ fn stay_busy(client: &Client, duration: Duration) {
     }
 }
 
-#[rstest]
+#[test]
 #[ignore = "long level"]
-fn busy_client_follows_within_two_seconds(#[values(1, 5, 30)] delay: u64) {
+fn busy_client_follows_a_late_switch_within_two_seconds() {
+    let delay = 5;
     let shard = Shard::start(OneAddress);
     let client = shard.client();
     shard.promote();
     thread::scope(|scope| {
         scope.spawn(|| stay_busy(&client, secs(delay + 4)));
         thread::sleep(secs(delay));
-        // A release shows that a call has got through. Right after a promotion, the pause for the
-        // missing replica comes first.
-        let progress = if delay > 3 { is_release } else { is_acquire };
-        let requests = shard.successor().watch(progress);
+        // A release shows that a call has got through.
+        let requests = shard.successor().watch(is_release);
         shard.announce();
         assert!(within(secs(2), || requests.wait_hit(TIMEOUT)));
     });

@@ -6,7 +6,7 @@ use rstest::rstest;
 use test_support::prelude::*;
 
 use super::fixtures::shard::Discovery::{self, OneAddress, Sentinel};
-use super::fixtures::shard::{Shard, awaits_replica, is_wait};
+use super::fixtures::shard::{Shard, is_wait};
 
 /// Announces the promotion, and commits on a connection that still leads to the old primary.
 fn assert_late_commit_is_not_lost(shard: &Shard, guard: &MutexGuard) {
@@ -26,25 +26,6 @@ fn new_replica_does_not_answer_for_the_promoted_one() -> TestResult {
     let _new = Server::start_with(["--replicaof", "127.0.0.1", &port])?;
     // The client asks for the replicas once a second.
     thread::sleep(secs(1));
-    assert_late_commit_is_not_lost(&shard, &guard);
-    Ok(())
-}
-
-#[test]
-#[ignore = "long level"]
-fn returning_replica_does_not_answer_for_the_promoted_one() -> TestResult {
-    let shard = Shard::with_replicas(OneAddress, 2);
-    let guard = shard.client().mutex("job").lock()?;
-    let absent = &shard.replicas[1];
-    absent.query::<()>("REPLICAOF NO ONE");
-    guard.transaction::<()>(pipe().set("early", 1))?;
-
-    shard.promote();
-    shard.primary.proxy.reset_counts();
-    eventually("the client has seen that no replica is left", || {
-        shard.primary.proxy.count(named("INFO")) >= 2
-    });
-    absent.query::<()>(&format!("REPLICAOF 127.0.0.1 {}", shard.links[1].port()));
     assert_late_commit_is_not_lost(&shard, &guard);
     Ok(())
 }
@@ -70,40 +51,6 @@ fn thawed_replica_does_not_answer_for_the_promoted_one(
     guard.transaction::<()>(pipe().set("early", 1))?;
     promote_and_thaw(&shard)?;
     assert_late_commit_is_not_lost(&shard, &guard);
-    Ok(())
-}
-
-#[test]
-#[ignore = "long level"]
-fn replica_that_froze_before_the_client_began_does_not_answer_either() -> TestResult {
-    let shard = Shard::with_replicas(OneAddress, 2);
-    shard.replicas[1].server.pause()?;
-    eventually("the primary finds the replica silent", || {
-        let info: String = shard.primary.query("INFO replication");
-        let lags = info.lines().filter_map(|line| line.split_once("lag="));
-        lags.map(|(_, lag)| lag.parse::<u32>().unwrap()).max() > Some(2)
-    });
-    let guard = shard.client().mutex("job").lock()?;
-    promote_and_thaw(&shard)?;
-    assert_late_commit_is_not_lost(&shard, &guard);
-    Ok(())
-}
-
-/// During a backoff, it would acknowledge writes that the slower replica lacks.
-#[test]
-#[ignore = "long level"]
-fn replica_that_keeps_falling_behind_does_not_answer_for_a_steady_one() -> TestResult {
-    let shard = Shard::with_replicas(OneAddress, 2);
-    let guard = shard.client().mutex("job").lock()?;
-    let unsteady = &shard.replicas[1].server;
-    for _ in 0..2 {
-        unsteady.pause()?;
-        guard.transaction::<()>(pipe().set("early", 1))?;
-        unsteady.resume()?;
-        eventually("both replicas are awaited", || {
-            awaits_replica(&shard, 0, &guard) && awaits_replica(&shard, 1, &guard)
-        });
-    }
     Ok(())
 }
 

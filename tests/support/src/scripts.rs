@@ -88,6 +88,11 @@ pub fn load_scripts(connection: &mut Connection, prefixes: &[&str]) {
     load.exec(connection).expect("failed to load the scripts");
 }
 
+/// Whether the request asks for the replicas, after the client's first `INFO`.
+pub fn is_survey(request: &Request) -> bool {
+    request.name() == "INFO" && (request.contains("replication") || request.contains("default"))
+}
+
 pub fn is_acquire(request: &Request) -> bool {
     request.runs("acquire")
 }

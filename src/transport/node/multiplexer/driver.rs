@@ -32,6 +32,7 @@ use crate::transport::node::exchange::Exchange;
 use crate::transport::node::pool::Pool;
 use crate::transport::node::preparation::{is_eviction_check_due, prepare};
 use crate::transport::node::replicas::Replicas;
+use crate::transport::node::script;
 use crate::util::worker::recv_parked;
 
 /// How many replies are read between two writes. Reading all of them first would make the callers
@@ -195,8 +196,27 @@ impl Driver {
             return Ok(());
         };
         let term = connection.term();
-        let wait = self.replicas.wait(self.scope, term, longest);
+        let has_survey = self.add_survey(&mut submissions);
+        let wait = self.replicas.wait(self.scope, has_survey, term, longest);
         connection.write(&self.exchange.send(submissions, term, wait))
+    }
+
+    /// Makes the first of `submissions` that can use a survey take one along, if that is due.
+    /// Returns whether one goes ahead of them.
+    ///
+    /// Thousands of requests can be on their way here. Their replies are handled in order, so one
+    /// survey serves all that follow it.
+    fn add_survey(&self, submissions: &mut [Submission]) -> bool {
+        if self.exchange.requests().any(|one| one.request.has_survey) {
+            return true;
+        }
+        let mut requests = submissions.iter_mut().map(|one| &mut one.request);
+        let Some(first) = requests.find(|it| matches!(it.scope, Scope::All | Scope::Minimum))
+        else {
+            return false;
+        };
+        script::add_survey(first, &self.replicas);
+        first.has_survey
     }
 
     /// Handles a few of the replies that have arrived, and returns whether there may be more.

@@ -26,6 +26,7 @@ use super::confirmation::Reply;
 use super::pool::Pool;
 use super::primacy::Primacy;
 use super::replicas::Replicas;
+use super::request::Request;
 use super::script;
 use crate::error::Delivery;
 use crate::transport::budget::Budget;
@@ -159,7 +160,7 @@ impl Multiplexer {
         outbox: &mut Outbox,
         report: impl FnOnce(&C, Result<Reply<C::Reply>, Failure>) + Send + 'static,
     ) -> Fate {
-        let request = script::request(&command, &self.replicas, budget);
+        let request = Request::script(&command, budget);
         let Ok(mailbox) = self.start() else {
             let execute = |own| script::execute(&self.pool, own, &self.replicas, &command, request);
             report(&command, self.pool.checkout(budget).and_then(execute));

@@ -3,39 +3,36 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use crate::error::Error;
-use crate::transport::connection::Term;
+use crate::error::{Delivery, Error};
 use crate::transport::failure::{Cause, Failure};
 use crate::transport::node::hold::Hold;
 use crate::util::signal::Signal;
 
 pub(crate) struct Inquiry {
-    pub(super) term: Term,
     /// The key that probes write.
     pub(super) key: String,
-    /// When the primary had applied the first write that this is about.
-    pub(super) written_at: Instant,
-    pub(super) address: Arc<str>,
-    /// When the prober began, which is before it wrote its probe.
-    pub(super) began_at: OnceLock<Instant>,
-    pub(super) verdict: OnceLock<Result<(), Failure>>,
-    pub(super) ended: Signal,
+    address: Arc<str>,
+    verdict: OnceLock<Result<(), Failure>>,
+    ended: Signal,
 }
 
 impl Inquiry {
-    /// Whether the verdict also holds for a write in `term` that was applied by `written_at`.
-    pub(super) fn covers(&self, term: Term, written_at: Instant) -> bool {
-        self.term == term && self.began_at.get().is_none_or(|at| written_at < *at)
-    }
-
-    /// Returns whether the caller is the first to begin, and so has to [`end`](Self::end) it.
-    pub(super) fn begin(&self) -> bool {
-        self.began_at.set(Instant::now()).is_ok()
+    pub(super) fn new(key: String, address: Arc<str>) -> Arc<Self> {
+        Arc::new(Self {
+            key,
+            address,
+            verdict: OnceLock::new(),
+            ended: Signal::default(),
+        })
     }
 
     pub(super) fn end(&self, verdict: Result<(), Failure>) {
-        let _ = self.verdict.set(verdict);
+        let _ = self.verdict.set(verdict.map_err(as_lost_reply));
         self.ended.send();
+    }
+
+    pub(super) fn verdict(&self) -> Option<&Result<(), Failure>> {
+        self.verdict.get()
     }
 
     /// Waits for the verdict, for as long as `hold` allows.
@@ -58,4 +55,19 @@ impl Inquiry {
             .with_hint("try again in a few seconds; if this recurs, run doctor");
         Err(Failure::maybe_applied(error.on_node(&self.address)).with_cause(Cause::Unreplicated))
     }
+}
+
+/// Turns the failure of an inquiry into that of the writes that it was about.
+///
+/// Their callers must not take the probe's problem for their own. After a redirect of its key, for
+/// example, they would follow that redirect, and commit a second time.
+fn as_lost_reply(failure: Failure) -> Failure {
+    if matches!(
+        failure.cause,
+        Cause::Disconnected | Cause::Replaced | Cause::TimedOut
+    ) {
+        return failure.with_delivery(Delivery::MaybeApplied);
+    }
+    let message = format!("failed to probe the replicas: {}", failure.error.message());
+    Failure::maybe_applied(Error::unavailable(message).with_nodes_of(&failure.error))
 }

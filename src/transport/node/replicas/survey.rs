@@ -7,35 +7,26 @@
 //! If the answer has no real list, a `WAIT` counts the replicas instead. That blocks its
 //! connection, so the later counts are left to the prober.
 
-use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use redis::{InfoDict, Value};
 
-use super::listing::Listing;
-use super::{Replicas, State};
+use super::{Replicas, info, question};
 use crate::error::ErrorKind;
 use crate::transport::budget::Budget;
+use crate::transport::command::Scope;
 use crate::transport::connection::{Capability, Connection, Term};
 use crate::transport::failure::{Cause, Failure};
 use crate::transport::node::optional::{Answer, query_if_allowed};
 use crate::transport::node::pool::{Pool, Pooled};
 use crate::transport::node::{direct, settings};
-use crate::util::counter::Counted;
-
-/// How long the primary's list of replicas is good for.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+use crate::transport::replication::Question;
 
 /// A count waits for more replicas than any primary has. Before Redis 7.2, a `WAIT` for fewer can
 /// return as soon as that many have acknowledged, and miss the others.
 const MAX_REPLICAS: u32 = 100;
 const COUNT_DURATION: Duration = Duration::from_millis(50);
-
-/// Returns the question about the replicas.
-pub(crate) fn question() -> redis::Cmd {
-    redis::cmd("INFO").arg("replication").clone()
-}
 
 /// Returns how many replicas the server of `connection` has, whatever its `INFO` shows. This
 /// takes `duration`, in which they must acknowledge what preceded the connection's last request.
@@ -63,25 +54,6 @@ pub(crate) fn count(
     connection.close_if_malformed(count)
 }
 
-impl State {
-    pub(super) fn is_hidden(&self) -> bool {
-        self.listing.as_ref().is_some_and(|it| it.is_hidden)
-    }
-
-    /// Whether a missing replica could return at any moment, and hide the promotion of another.
-    fn is_urgent(&self) -> bool {
-        !self.is_hidden() && (1..self.tally.known()).contains(&self.tally.expected())
-    }
-
-    /// `invalidations` is the endpoint's current count.
-    fn is_survey_due(&self, invalidations: u64) -> bool {
-        // After a connection has failed, the next one may lead to another server.
-        let is_current =
-            |(at, seen): (Instant, u64)| at.elapsed() < SURVEY_INTERVAL && seen == invalidations;
-        self.is_urgent() || !self.surveyed.is_some_and(is_current)
-    }
-}
-
 impl Replicas {
     /// Finds out how many replicas a write waits for, unless that is known. The questions are asked
     /// on the connection that `checkout` returns, together with its pool.
@@ -93,8 +65,11 @@ impl Replicas {
         budget: Budget,
     ) -> Result<Budget, Failure> {
         let endpoint = self.pool.endpoint();
-        let term = endpoint.term();
-        if !self.are_all_awaited() || (!self.lacks_listing(term) && self.expected(term).is_some()) {
+        if !self.are_all_awaited() {
+            return Ok(budget);
+        }
+        let (is_unknown, term) = self.with_current(|monitor, term| (monitor.is_unknown(), term));
+        if !is_unknown && endpoint.has(Capability::Info).is_some() {
             return Ok(budget);
         }
         let (pool, mut pooled) = checkout()?;
@@ -114,7 +89,7 @@ impl Replicas {
     }
 
     /// Counts hidden replicas, unless that has been done since a connection last failed. This opens
-    /// the prober's connection, which has to precede a write; see `switch`.
+    /// the prober's connection, which has to precede a write; see `replication/anchor.rs`.
     ///
     /// Returns the budget for that write. A count restarts it, because with a short TTL on a slow
     /// link, a free lock would otherwise time out although the server answers every request.
@@ -123,7 +98,7 @@ impl Replicas {
         budget: Budget,
     ) -> Result<Budget, Failure> {
         let endpoint = self.pool.endpoint();
-        if !self.lacks_count(endpoint.term()) {
+        if !self.needs(endpoint.term(), Question::Count) {
             return Ok(budget);
         }
         let budget = budget.restarted();
@@ -133,46 +108,32 @@ impl Replicas {
         Ok(budget.restarted())
     }
 
-    /// Whether the primary of `term` has yet to list its replicas, or to say that it does not.
-    fn lacks_listing(&self, term: Term) -> bool {
-        let is_listed = self
-            .state(term)
-            .is_some_and(|state| state.is_hidden() || state.surveyed.is_some());
-        !is_listed || self.pool.endpoint().has(Capability::Info).is_none()
+    fn needs(&self, term: Term, question: Question) -> bool {
+        self.with(term, |monitor| monitor.needs(question)) == Some(true)
     }
 
-    pub(super) fn is_survey_due(&self, term: Term) -> bool {
-        let invalidations = self.pool.endpoint().invalidations();
-        self.state(term)
-            .is_some_and(|state| state.is_survey_due(invalidations))
-    }
-
-    fn lacks_count(&self, term: Term) -> bool {
-        self.state(term)
-            .is_some_and(|state| self.lacks_count_in(&state))
-    }
-
-    /// Whether the replicas are hidden, and have yet to be counted although that may be possible.
-    pub(super) fn lacks_count_in(&self, state: &State) -> bool {
-        let invalidations = self.pool.endpoint().invalidations();
-        state.is_hidden() && state.counted_in != Some(invalidations) && self.may_wait()
-    }
-
-    pub(super) fn may_wait(&self) -> bool {
-        self.pool.endpoint().has(Capability::Wait) != Some(false)
+    fn has_one_address(&self) -> bool {
+        self.pool.config.authority.is_none()
     }
 
     /// Asks for the replicas and whether `WAIT` works, as far as that is not known.
-    fn ask_primary(&self, pool: &Pool, pooled: &mut Pooled, budget: Budget) -> Result<(), Failure> {
+    pub(super) fn ask_primary(
+        &self,
+        pool: &Pool,
+        pooled: &mut Pooled,
+        budget: Budget,
+    ) -> Result<(), Failure> {
         let term = pool.connect(pooled, budget)?.term();
-        if self.lacks_listing(term) {
-            self.record_info(term, &settings::query(pool, pooled, budget)?);
+        // What a server allows is asked again after a few minutes.
+        if self.needs(term, Question::Survey) || pool.endpoint().has(Capability::Info).is_none() {
+            let asked_at = Instant::now();
+            let survey = info::parse(&settings::query(pool, pooled, budget)?);
+            self.with(term, |monitor| monitor.on_survey(survey, asked_at));
         }
-        let is_hidden = self.state(term).is_some_and(|state| state.is_hidden());
-        let is_needed = is_hidden || self.known(term) > 0;
-        if !is_needed || self.pool.endpoint().has(Capability::Wait).is_some() {
+        if !self.needs(term, Question::Wait) {
             return Ok(());
         }
+        let is_hidden = self.with(term, |monitor| monitor.can_count()) == Some(true);
         let answer = query_if_allowed(pool, pooled, redis::cmd("WAIT").arg(0).arg(1), budget)?;
         let works = matches!(answer, Answer::Reply(Value::Int(_)));
         pooled.managed.connection()?.record(Capability::Wait, works);
@@ -180,7 +141,8 @@ impl Replicas {
         // grant.
         let may_have_replicas =
             is_hidden && self.has_one_address() && matches!(answer, Answer::Forbidden);
-        if !works && (self.in_sync(term) > Some(0) || may_have_replicas) {
+        let in_sync = self.with(term, |monitor| monitor.in_sync()).flatten();
+        if !works && (in_sync > Some(0) || may_have_replicas) {
             self.warnings.cannot_wait();
         }
         Ok(())
@@ -194,97 +156,50 @@ impl Replicas {
     ) -> Result<(), Failure> {
         self.ask_primary(&self.pool, pooled, budget)?;
         let connection = pooled.managed.connection()?;
-        if self.lacks_count(connection.term()) {
-            self.recount(connection, budget)?;
+        if self.needs(connection.term(), Question::Count) {
+            self.count_hidden(connection, budget)?;
         }
         Ok(())
     }
 
-    /// Makes a survey that [`needs_survey`](Self::needs_survey) has left to the prober.
-    ///
-    /// An open connection is not checked with a `PING` first. Before Redis 7.2, the replicas would
-    /// have to catch up with that, instead of with the previous count, so a distant one never
-    /// would.
-    pub(super) fn make_requested_survey(&self) -> Result<(), Failure> {
-        let budget = self.pool.config.timeouts.budget();
-        let mut pooled = self.pool.checkout(budget)?;
-        direct::run_idempotent(self.pool.endpoint(), budget, || {
-            self.ask_primary(&self.pool, &mut pooled, budget)?;
-            self.recount(pooled.managed.connection()?, budget)
-        })
-    }
-
-    /// Counts hidden replicas on the prober's `connection`.
-    fn recount(&self, connection: &mut Connection, budget: Budget) -> Result<(), Failure> {
+    /// Counts the replicas on the prober's `connection`, if they are hidden.
+    pub(super) fn count_hidden(
+        &self,
+        connection: &mut Connection,
+        budget: Budget,
+    ) -> Result<(), Failure> {
         let term = connection.term();
-        if !self.state(term).is_some_and(|state| state.is_hidden()) || !self.may_wait() {
+        if self.with(term, |monitor| monitor.can_count()) != Some(true) {
             return Ok(());
         }
-        let count = match count(connection, COUNT_DURATION, budget) {
+        match count(connection, COUNT_DURATION, budget) {
+            Ok(count) => {
+                self.with(term, |it| it.on_count(count, connection.created_at()));
+            }
             Err(failure) if failure.error.kind() == ErrorKind::Unsupported => {
                 connection.record(Capability::Wait, false);
                 self.warnings.cannot_wait();
-                return Ok(());
             }
-            result => result?,
-        };
-        let Some(mut state) = self.state(term) else {
-            return Ok(());
-        };
-        if state.complete_at.is_none() || count >= state.tally.expected() {
-            if state.complete_at < Some(connection.opened_at()) {
-                state.anchored_at = Some(Instant::now());
-            }
-            state.complete_at = Some(self.pool.endpoint().clock.now());
+            Err(failure) => return Err(failure),
         }
-        state.counted_in = Some(self.pool.endpoint().invalidations());
-        self.record_listing(&mut state, Listing::counted(count));
-        // A write that finds the count done must also find the term ended, if it is going to be.
-        self.check_anchor(&state, connection, Instant::now());
         Ok(())
     }
 
-    /// Returns whether the caller should send the [`question`] along with its request, and pass the
-    /// reply to [`record_answer`](Self::record_answer). A survey that cannot go along is left to
-    /// the prober.
-    ///
-    /// Only an answer ends that. An attempt on a dead socket would otherwise use the survey up, and
-    /// a commit on the next socket would learn of a new server only after its `EXEC`.
-    pub(in crate::transport::node) fn needs_survey(self: &Arc<Self>) -> bool {
-        if !self.are_all_awaited() {
-            return false;
+    /// Returns whether the caller has to send the [`question`] ahead of a script for `scope`, and
+    /// pass the reply to [`record_answer`](Self::record_answer).
+    pub(in crate::transport::node) fn take_survey_for(&self, scope: Scope) -> bool {
+        match scope {
+            _ if !self.are_all_awaited() => false,
+            Scope::All => self.with_current(|monitor, _| monitor.take_survey_for_write()),
+            // Elsewhere, a renewal asks the sentinels or is redirected.
+            Scope::Minimum => self.has_one_address() && self.take_survey(),
+            Scope::None | Scope::Optional => false,
         }
-        let endpoint = self.pool.endpoint();
-        let Some(mut state) = self.state(endpoint.term()) else {
-            return false;
-        };
-        if !state.is_survey_due(endpoint.invalidations()) {
-            return false;
-        }
-        if state.is_hidden() {
-            state.surveyed = Some((Instant::now(), endpoint.invalidations()));
-            if !self.may_wait() {
-                return false;
-            }
-        } else if state.surveyed.is_some() {
-            return true;
-        }
-        drop(state);
-        self.request_survey();
-        false
     }
 
-    /// Like [`needs_survey`](Self::needs_survey), for a script. Thousands of those can be on their
-    /// way at once, so normally only one of them asks, for as long as it keeps the result.
-    pub(in crate::transport::node) fn take_survey(self: &Arc<Self>) -> Option<Counted> {
-        if !self.needs_survey() {
-            return None;
-        }
-        let state = self.state(self.pool.endpoint().term())?;
-        if state.is_urgent() {
-            return Some(self.surveys.add());
-        }
-        self.surveys.try_add(1)
+    /// Like [`take_survey_for`](Self::take_survey_for), for a request that no `WAIT` follows.
+    pub(in crate::transport::node) fn take_survey(&self) -> bool {
+        self.are_all_awaited() && self.with_current(|monitor, _| monitor.take_survey())
     }
 
     /// Asks the [`question`] on `connection`, in a round trip of its own.
@@ -293,65 +208,35 @@ impl Replicas {
         connection: &mut Connection,
         budget: Budget,
     ) -> Result<(), Failure> {
-        let term = connection.term();
-        if self.state(term).is_some_and(|state| state.is_hidden()) {
-            return Ok(());
-        }
-        let reply = connection.send(&question().get_packed_command(), budget)?;
-        self.record_answer(term, Some(&reply));
-        Ok(())
+        let asked_at = Instant::now();
+        let request = question(self.pool.endpoint()).get_packed_command();
+        let reply = connection.send(&request, budget);
+        self.record_answer(connection.term(), asked_at, reply.as_ref());
+        reply.map(drop)
     }
 
-    /// Takes the `reply` to the [`question`] from a server of `term`, unless that has failed.
-    pub(in crate::transport::node) fn record_answer(&self, term: Term, reply: Option<&Value>) {
-        if let Some(info) = reply.and_then(|reply| redis::from_redis_value_ref(reply).ok()) {
-            return self.record_info(term, &info);
+    /// Takes the `reply` to a [`question`] that a server of `term` was `asked_at` that time. Returns
+    /// whether it is an answer.
+    pub(in crate::transport::node) fn record_answer(
+        &self,
+        term: Term,
+        asked_at: Instant,
+        reply: Result<&Value, &Failure>,
+    ) -> bool {
+        match reply.map(redis::from_redis_value_ref::<InfoDict>) {
+            Ok(Ok(info)) => {
+                let survey = info::parse(&info);
+                self.with(term, |monitor| monitor.on_survey(survey, asked_at));
+                return true;
+            }
+            // The error reply of a busy server says nothing about the question.
+            Err(failure)
+                if failure.is_transient()
+                    && !matches!(failure.cause, Cause::Disconnected | Cause::TimedOut) => {}
+            _ => {
+                self.with(term, |monitor| monitor.on_failed_survey());
+            }
         }
-        // The question may have been the cause, so the next one goes by itself.
-        self.pool.endpoint().capabilities.forget(Capability::Info);
-        if let Some(mut state) = self.state(term) {
-            state.surveyed = None;
-        }
-    }
-
-    fn record_info(&self, term: Term, info: &InfoDict) {
-        let Some(mut state) = self.state(term) else {
-            return;
-        };
-        let listing = Listing::parse(info);
-        // A server that has just lost a replica can count it without listing it.
-        let is_known = state
-            .listing
-            .as_ref()
-            .is_some_and(|old| old.has_history_of(info));
-        if !listing.is_hidden {
-            self.record_listing(&mut state, listing);
-        } else if !state.is_hidden() && !is_known {
-            // This does not mean that the replicas have gone. They have yet to be counted.
-            state.listing = Some(listing);
-            state.counted_in = None;
-            state.complete_at = None;
-        }
-    }
-
-    fn record_listing(&self, state: &mut State, listing: Listing) {
-        let endpoint = self.pool.endpoint();
-        let old = state.listing.take().unwrap_or_default();
-        let expected = state.tally.expected();
-        // Behind one address, nothing else reveals a failover. The replicas that we expect are not
-        // this server's own, and if we expect none, it may be one that we have left behind.
-        if listing.has_another_history_than(&old) && (expected > 0 || listing.succeeds(&old)) {
-            endpoint.begin_term();
-            return;
-        }
-        if listing.connected < expected || listing.has_lost_any_of(expected, &old) {
-            state.tally.on_departure();
-        }
-        state.tally.on_connected(listing.connected);
-        if listing.has_swapped_since(&old) {
-            state.tally.raise(listing.online + 1, Instant::now());
-        }
-        state.listing = Some(listing);
-        state.surveyed = Some((Instant::now(), endpoint.invalidations()));
+        false
     }
 }

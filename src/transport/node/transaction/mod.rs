@@ -19,8 +19,7 @@ mod replies;
 mod watch;
 
 use std::ops::ControlFlow::{self, Break, Continue};
-use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(crate) use self::replies::Commit;
 use self::replies::{
@@ -29,14 +28,15 @@ use self::replies::{
 pub(super) use self::watch::honors_watch;
 use super::confirmation::{Operation, Reply, Stakes};
 use super::hold::Hold;
-use super::replica_wait::Acks;
+use super::replica_wait::ReplicaWait;
 use super::replicas::{Replicas, probe_write, question};
 use super::request::Request;
-use super::{Node, direct, overflow, preparation};
+use super::{Node, direct, lookup, overflow, preparation};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::timing::MAX_REPLICA_HOLD;
 use crate::transport::command::Watched;
-use crate::transport::connection::{Capability, Connection, OpenTransaction, role};
+use crate::transport::connection::{Capability, Connection, OpenTransaction};
+use crate::transport::replication::Acks;
 use crate::transport::{Budget, Failure, Scope};
 
 /// Returns how long the caller still waits for an `EXEC` that has been sent. A cancellation can
@@ -115,8 +115,16 @@ impl Node {
             });
         };
         let prepared = direct::run_idempotent(&self.endpoint, budget, || {
-            let connection = preparation::prepare(&self.pool, &mut pooled, false, || None, budget)?;
-            prepare(connection, transaction, &self.replicas, budget)
+            preparation::prepare(&self.pool, &mut pooled, false, || None, budget)?;
+            if transaction.is_read() && !transaction.is_conditional() {
+                lookup::check_role(&self.pool, &mut pooled, budget)?;
+            }
+            prepare(
+                pooled.managed.connection()?,
+                transaction,
+                &self.replicas,
+                budget,
+            )
         });
         let connection = match pooled.managed.connection() {
             Ok(connection) => connection,
@@ -171,7 +179,7 @@ impl Node {
         if multi == Multi::Unsent {
             transaction.prepare(&mut request.commands);
         }
-        let wait = self.replicas.wait(scope, term, io);
+        let wait = self.replicas.wait(scope, false, term, io);
         // `WAIT` covers only what precedes this socket's last write, and a script may write
         // nothing:
         //
@@ -181,7 +189,8 @@ impl Node {
         // Without a probe, step 2 would confirm work that a failover can still undo. Under a lock,
         // the acquire of step 2 serves the same purpose. The probe is part of the transaction, so
         // a migrating slot or an ACL that refuses its key aborts the commit too.
-        let has_probe = wait.is_some() && !transaction.is_conditional();
+        let has_probe =
+            wait.as_ref().is_some_and(ReplicaWait::waits) && !transaction.is_conditional();
         if has_probe {
             let key = transaction.keys().probe();
             request.commands.add_command(probe_write(&key));
@@ -205,7 +214,7 @@ impl Node {
             && failure.error.kind() == ErrorKind::Replication
         {
             request.commands.clear();
-            let wait = self.replicas.wait(Scope::Minimum, term, timeout());
+            let wait = self.replicas.wait(Scope::Minimum, false, term, timeout());
             direct::send_with(connection, &mut request, wait, read);
         }
         match request.acks {
@@ -222,24 +231,21 @@ impl Node {
 fn prepare(
     connection: &mut Connection,
     transaction: &dyn Watched,
-    replicas: &Arc<Replicas>,
+    replicas: &Replicas,
     budget: Budget,
 ) -> Result<ControlFlow<Commit, Multi>, Failure> {
     let needs_watch = transaction.is_conditional() && !transaction.is_read();
     if needs_watch && !honors_watch(connection, transaction.keys(), budget)? {
         return Err(Error::ignored_watch(&connection.address()).into());
     }
-    if transaction.is_read() && !transaction.is_conditional() {
-        check_role(connection, budget)?;
-    }
-    let has_survey = replicas.needs_survey();
+    let has_survey = replicas.take_survey();
     let needs_multi = transaction.is_conditional() || !transaction.is_single();
     if !needs_multi && !has_survey && connection.has_just_worked() {
         return Ok(Continue(Multi::Unsent));
     }
     let mut commands = redis::pipe();
     if has_survey {
-        commands.add_command(question());
+        commands.add_command(question(&replicas.primacy.endpoint));
     }
     transaction.prepare(&mut commands);
     // The same request can ask about another holder, so the replies have to be judged again.
@@ -250,9 +256,10 @@ fn prepare(
     if connection.resume(suits) {
         return Ok(Continue(Multi::Accepted));
     }
+    let asked_at = Instant::now();
     let mut replies = connection.send_pipeline(&commands, budget)?;
     if has_survey {
-        replicas.record_answer(connection.term(), Some(&replies.remove(0)));
+        replicas.record_answer(connection.term(), asked_at, Ok(&replies.remove(0)));
     }
     let refusal = check_conditions(connection, transaction, &replies)?;
     Ok(refusal.map_or(Continue(Multi::Accepted), Break))
@@ -296,45 +303,17 @@ fn read(
     Ok((refusal.unwrap_or(commit), None))
 }
 
-/// Makes a read without conditions. A demoted primary would answer it with stale data, and a client
-/// that only reads has no other way to notice that, so this asks for the server's role too.
+/// Makes a read without conditions.
 fn look_up(
     connection: &mut Connection,
     transaction: &dyn Watched,
     budget: Budget,
 ) -> Result<Outcome, Failure> {
     let mut commands = redis::pipe();
-    let asks_role = connection.has(Capability::Hello) != Some(false);
-    if asks_role {
-        commands.add_command(role::question());
-    }
     transaction.commit(commands.cmd("MULTI"));
-    let mut results = connection.send_pipeline(&commands, budget)?;
-    if asks_role {
-        role::conclude(Ok(results.remove(0))).map_err(|error| connection.handle_error(error))?;
-    }
+    let mut results = lookup::send(connection, &commands, budget)?;
     check_accepted(connection, transaction, &[results.remove(0)])?;
     Ok((interpret_commit(connection, transaction, results)?, None))
-}
-
-/// Asks for the role before the retry of a [lookup](look_up). The question may be why that has
-/// failed, because some proxies hang up on it.
-fn check_role(connection: &mut Connection, budget: Budget) -> Result<(), Failure> {
-    if connection.has(Capability::Hello) == Some(false) {
-        return Ok(());
-    }
-    match connection.probe(&role::question().get_packed_command(), budget) {
-        Ok(Some(reply)) => {
-            role::conclude(Ok(reply)).map_err(|error| connection.handle_error(error))
-        }
-        Ok(None) => {
-            connection.record(Capability::Hello, false);
-            Ok(())
-        }
-        Err(failure) if connection.is_broken() => Err(failure),
-        // An ACL or a proxy has denied the question.
-        Err(_) => Ok(()),
-    }
 }
 
 /// Leaves `connection` fit for the next request or closes it, and seals the `result`.

@@ -19,8 +19,8 @@ pub(super) struct Report {
     pub(super) primaries: BTreeMap<Address, Vec<RangeInclusive<u16>>>,
     /// Each replica, and its ID unless a proxy omits that.
     pub(super) replicas: BTreeMap<Address, Option<String>>,
-    /// How many of those each primary has. The map omits a replica that has failed.
-    pub(super) replica_counts: BTreeMap<Address, u32>,
+    /// Those of each primary. The map omits a replica that has failed.
+    pub(super) replicas_of: BTreeMap<Address, Vec<Address>>,
     /// The random IDs of those nodes. Unlike an address, an ID is never reused.
     pub(super) node_ids: BTreeSet<String>,
     /// Increases with every failover. `None` if the node does not allow `CLUSTER INFO`.
@@ -81,8 +81,8 @@ impl Report {
         {
             // A replica that has been reset stays in the map for good, without an address.
             let addresses = replicas.iter().filter_map(|replica| self.add_node(replica));
-            let count = addresses.filter(|(_, port)| *port != 0).count();
-            self.replica_counts.insert(address.clone(), count as u32);
+            let addresses = addresses.filter(|(_, port)| *port != 0).collect();
+            self.replicas_of.insert(address.clone(), addresses);
             self.primaries
                 .entry(address)
                 .or_default()

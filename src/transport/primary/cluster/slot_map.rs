@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::member::Member;
 use super::report::{Address, Report};
 use crate::transport::connection::Endpoint;
-use crate::transport::node::Announcement;
+use crate::transport::replication::Announcement;
 use crate::util::clock::BootTime;
 
 /// How long a map is good enough for a primary without a recent reply, unless it shows a failing
@@ -45,8 +45,10 @@ impl SlotMap {
         for (address, slots) in &report.primaries {
             if let Some(primary) = member_at(address) {
                 ranges.extend(slots.iter().map(|slots| (slots.clone(), primary.clone())));
+                let replicas = report.replicas_of.get(address);
                 primary.node.replicas.announce(Announcement {
-                    count: report.replica_counts.get(address).copied().unwrap_or(0),
+                    count: replicas.map_or(0, |replicas| replicas.len() as u32),
+                    addresses: replicas.cloned(),
                     is_promoting: false,
                 });
                 primaries.push(primary);

@@ -77,7 +77,7 @@ struct SentinelNode {
     worker: Worker<Query>,
     /// The replicas in its latest answer. A discovery does not wait for every sentinel, but only
     /// the one that leads a failover knows of it at first, so a late answer counts for the next.
-    replicas: Arc<Mutex<Vec<ListedReplica>>>,
+    replicas: Arc<Mutex<Option<Vec<ListedReplica>>>>,
 }
 
 type Query = Box<dyn FnOnce() + Send>;
@@ -244,7 +244,10 @@ impl Sentinel {
         let primary = self.find_majority(budget, withdrawn)?;
         let (host, port) = self.access.map_address(&primary.0, primary.1)?;
         // This goes first, so that no write to a new primary expects too few replicas.
-        let lists = self.sentinels.iter().map(|one| one.replicas.lock().clone());
+        let lists = self
+            .sentinels
+            .iter()
+            .filter_map(|one| one.replicas.lock().clone());
         self.primary
             .replicas
             .announce(replicas::summarize(lists, &primary));
@@ -430,8 +433,8 @@ fn has_majority(primary: &(String, u16), answers: &[Option<Answer>]) -> bool {
     answers.iter().filter(agrees).count() > answers.len() / 2
 }
 
-/// Asks for the primary and its replicas. A sentinel that does not list those lists none.
-fn query(sentinel: &Node, service: &str, budget: Budget) -> (Answer, Vec<ListedReplica>) {
+/// Asks for the primary, and for its replicas if the sentinel lists those.
+fn query(sentinel: &Node, service: &str, budget: Budget) -> (Answer, Option<Vec<ListedReplica>>) {
     let mut commands = redis::pipe();
     for subcommand in ["GET-MASTER-ADDR-BY-NAME", "REPLICAS"] {
         commands.cmd("SENTINEL").arg(subcommand).arg(service);
@@ -444,9 +447,9 @@ fn query(sentinel: &Node, service: &str, budget: Budget) -> (Answer, Vec<ListedR
     match replies {
         Ok((primary, replicas)) => (
             parse_primary(sentinel, service, primary),
-            replicas.map(replicas::parse).unwrap_or_default(),
+            replicas.map(replicas::parse),
         ),
-        Err(failure) => (Err(advise_on_password(failure.error)), Vec::new()),
+        Err(failure) => (Err(advise_on_password(failure.error)), None),
     }
 }
 

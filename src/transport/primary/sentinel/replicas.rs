@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use redis::Value;
 
-use crate::transport::node::Announcement;
+use crate::transport::replication::Announcement;
 
 /// One entry of `SENTINEL REPLICAS`.
 #[derive(Clone)]
@@ -29,7 +29,9 @@ pub(super) fn parse(reply: Value) -> Vec<ListedReplica> {
             is_promoted: has_flag("promoted"),
         })
     };
-    entries.into_iter().filter_map(parse_entry).collect()
+    let replicas = entries.into_iter().filter_map(parse_entry);
+    // A sentinel takes a tool that is downloading a backup for a replica without a port.
+    replicas.filter(|replica| replica.address.1 != 0).collect()
 }
 
 /// Combines the `lists` of all sentinels. Any of them can lead a failover, so the longest counts.
@@ -47,6 +49,8 @@ pub(super) fn summarize(
         let mut run_ids = HashSet::new();
         list.retain(|replica| replica.run_id.clone().is_none_or(|id| run_ids.insert(id)));
         summary.count = summary.count.max(list.len() as u32);
+        let addresses = list.into_iter().map(|replica| replica.address);
+        summary.addresses.get_or_insert_default().extend(addresses);
     }
     summary
 }
@@ -76,6 +80,12 @@ mod tests {
             summary(&[&[down], &[("2", "slave,disconnected")]]),
             (1, false)
         );
+    }
+
+    #[test]
+    fn backup_is_not_a_replica() {
+        let backup = ("0", "slave,disconnected");
+        assert_eq!(summary(&[&[("2", "slave"), backup]]), (1, false));
     }
 
     #[test]

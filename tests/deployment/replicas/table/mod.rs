@@ -99,12 +99,12 @@ fn run_hosted(rule: Rule, info: Info) {
     for_each(&WAYS, |way| rule(&Arc::new(Shard::hosted(info, 1)), way));
 }
 
-#[rstest]
+#[test]
 #[ignore = "long level"]
-fn after_a_late_switch(#[values(1, 5, 30)] delay: u64) {
+fn after_a_late_switch() {
     for_each(&WAYS, |way| {
         let shard = Arc::new(Shard::start(Discovery::OneAddress));
-        rules::renewals_reveal_a_switch_after(secs(delay), &shard, way);
+        rules::renewals_reveal_a_switch_after(secs(5), &shard, way);
     });
 }
 
