@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Applies each mutant in lua.toml to the working tree in turn, and fails unless a test catches it."""
+"""Applies each mutant in this directory to the working tree in turn, and fails unless a test catches it."""
 
 import argparse
 import os
@@ -28,7 +28,8 @@ parser.add_argument("--check", action="store_true", help="only check that the mu
 args = parser.parse_args()
 os.chdir(Path(__file__).resolve().parents[2])
 
-mutants = tomllib.loads(Path("tests/mutants/lua.toml").read_text())["mutant"]
+lists = sorted(Path("tests/mutants").glob("*.toml"))
+mutants = [mutant for path in lists for mutant in tomllib.loads(path.read_text())["mutant"]]
 mutants = [mutant for mutant in mutants if args.filter in mutant["name"]]
 if not mutants:
     sys.exit("no mutant matches")
