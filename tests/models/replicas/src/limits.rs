@@ -22,7 +22,7 @@ pub(crate) enum Limit {
     Newcomer,
     /// The promoted replica has only just caught up, and lacks what was on its way to it.
     Lag,
-    /// The same, for a replica that has fallen behind twice within a minute.
+    /// A replica that has fallen behind twice within a minute is promoted, and lags or is cut off.
     Backoff,
     /// A replica catches up around a promotion that ends no link that the client can see.
     UnseenRecovery,
@@ -46,7 +46,7 @@ pub(crate) fn explain(report: &Report, promoted: &Promoted, lost: &[Ms]) -> Opti
         (Limit::Lag, loss.is_only_lag() && loss.has_just_caught_up()),
         (
             Limit::Backoff,
-            loss.is_only_lag() && loss.has_lapsed_twice(),
+            (loss.is_only_lag() || loss.is_unseen()) && loss.has_lapsed_twice(),
         ),
         (
             Limit::UnseenRecovery,
