@@ -1,4 +1,5 @@
-//! Decides whether a reply counts. Every rule about that belongs in [`Reply::confirm`].
+//! Decides whether a reply counts. [`Reply::confirm`] applies every rule about that, and
+//! `transport/replication` has those about replicas.
 //!
 //! A primary does not know that it has been replaced, so it can confirm work that is then lost:
 //!

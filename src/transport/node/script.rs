@@ -23,6 +23,15 @@ pub(super) fn add_survey(request: &mut Request, replicas: &Replicas) {
     }
 }
 
+/// Records the answer to the survey that `request` has taken along, if any.
+pub(super) fn record_survey(replicas: &Replicas, request: &Request) {
+    if request.has_survey
+        && let Some(answer) = request.replies.first()
+    {
+        replicas.record_answer(request.term, request.since, answer.as_ref());
+    }
+}
+
 /// Sends the `request` for `command` on the caller's thread, as often as that takes.
 pub(super) fn execute<C: Command>(
     pool: &Pool,
@@ -76,9 +85,7 @@ pub(super) fn conclude<C: Command>(
     let endpoint = &replicas.primacy.endpoint;
     let reply = request.replies.pop().expect("the request has finished");
     let has_survey = request.has_survey;
-    if has_survey && let Some(answer) = request.replies.first() {
-        replicas.record_answer(request.term, request.since, answer.as_ref());
-    }
+    record_survey(replicas, &request);
     let result = parse_reply(endpoint, command, reply);
     let value = resolve_retry(endpoint, command, request.earlier_delivery(), result)?;
     let reply = Reply::new(value, request.term, request.acks, request.budget);

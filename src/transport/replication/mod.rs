@@ -335,10 +335,13 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
         if !self.may_wait() {
             return true;
         }
-        let has_evidence = acks
-            .is_surveyed
-            .unwrap_or_else(|| !self.is_watchful() || self.roster.is_opaque());
-        acks.count >= expected && has_evidence && !self.departures.is_unsettled()
+        acks.count >= expected && self.has_evidence(acks) && !self.departures.is_unsettled()
+    }
+
+    /// Whether a write with these `acks` has the survey that it needs, if any.
+    fn has_evidence(&self, acks: Acks) -> bool {
+        acks.is_surveyed
+            .unwrap_or_else(|| !self.is_watchful() || self.roster.is_opaque())
     }
 
     /// Notes that a write with these `acks` is not [admitted](Self::admits).

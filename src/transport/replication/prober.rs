@@ -230,7 +230,7 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
             (State::Connecting(inquiry), Ok(Outcome::Connected { opened_at })) => {
                 self.on_connected(inquiry, opened_at)
             }
-            (State::Surveying(inquiry), Ok(_)) => self.probe(inquiry),
+            (State::Surveying(inquiry), Ok(_)) => self.probe(inquiry, Some(true)),
             (State::Probing(inquiry, wanted), Ok(Outcome::Probed(acks))) => {
                 self.events.push(Event::Warning(Warning::Probed {
                     taken: self.now - began_at,
@@ -244,7 +244,7 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
             }
             (State::Holding(mut hold, Round::Probe(until)), Ok(Outcome::Probed(acks))) => {
                 hold.count = hold.count.max(acks.count);
-                hold.has_all = acks.count >= self.present();
+                hold.has_all = acks.count >= self.present() && self.has_evidence(acks);
                 if hold.has_all && !self.departures.is_unsettled() {
                     return self.end_hold(hold);
                 }
@@ -306,14 +306,15 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
         if is_needed && self.roster.can_survey() {
             return self.enter(State::Surveying(inquiry), Step::Survey);
         }
-        self.probe(inquiry)
+        self.probe(inquiry, None)
     }
 
-    fn probe(&mut self, inquiry: Inquiry<H>) -> Step<H> {
+    /// `is_surveyed` is about the step before this one.
+    fn probe(&mut self, inquiry: Inquiry<H>, is_surveyed: Option<bool>) -> Step<H> {
         let wanted = self.expected().unwrap_or_else(|| self.tally.expected());
         if wanted == 0 {
             let acks = Acks {
-                is_surveyed: Some(true),
+                is_surveyed,
                 ..Acks::none(self.now)
             };
             return self.on_first_probe(inquiry, wanted, acks, self.now);
@@ -350,7 +351,8 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
             until: promoted_by + FAILOVER_DELAY,
             wanted,
             count: acks.count,
-            has_all: self.expected().is_some_and(|count| acks.count >= count),
+            has_all: self.expected().is_some_and(|count| acks.count >= count)
+                && self.has_evidence(acks),
             has_warned: false,
         })
     }
@@ -367,10 +369,16 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
             return;
         }
         self.departures.on_search(began_at, has_succeeded);
-        // Only an announced replica can be promoted, and this search has brought the announcement
-        // up to date. If it has failed, the last one has to do, or a blip would fail writes for as
-        // long as the sentinels are down.
+        // Only an announced replica can be promoted. If this search has failed, the last announcement
+        // has to do, or a blip would fail writes for as long as the sentinels are down. But without
+        // a replica, there can have been no blip.
+        let is_usable = if has_succeeded {
+            self.announced.is_complete
+        } else {
+            self.announced.count > 0
+        };
         if let Some((survey, _)) = self.roster.latest()
+            && is_usable
             && survey.accounts_for(&self.announced)
         {
             self.departures.settle_until(began_at);
@@ -409,7 +417,8 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
         if hold.has_all && !mem::replace(&mut hold.has_warned, true) {
             self.events.push(Event::Warning(Warning::Departure));
         }
-        if hold.has_all || timeout.is_zero() {
+        let has_question = self.present() > 0 || self.roster.can_survey();
+        if hold.has_all || timeout.is_zero() || !has_question {
             return self.enter(State::Holding(hold, Round::Pause), Step::Pause(next_round));
         }
         let step = self.probe_for(&hold.handle, self.present(), timeout);

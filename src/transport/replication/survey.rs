@@ -21,6 +21,8 @@ pub(crate) struct Announcement {
     pub(crate) count: u32,
     /// Where they are, if that is known. Only one of these can be promoted.
     pub(crate) addresses: Option<Vec<Address>>,
+    /// Whether everybody who could lead a failover has just been asked.
+    pub(crate) is_complete: bool,
     /// Whether one of them has been chosen to replace the primary.
     pub(crate) is_promoting: bool,
 }
@@ -79,7 +81,15 @@ impl Survey {
             |link: &&Link| link.silence >= Some(DEAD_SILENCE) && age <= MAX_DEAD_AGE;
         let timed_out = gone.clone().filter(has_timed_out).count();
         match (self.departures, old.departures) {
-            (Some(new), Some(old)) => !(0..=timed_out as i64).contains(&new.wrapping_sub(old)),
+            (Some(new), Some(before)) => {
+                // `CONFIG RESETSTAT` clears the syncs, and leaves the links.
+                let before = if new < before {
+                    -(old.links.len() as i64)
+                } else {
+                    before
+                };
+                !(0..=timed_out as i64).contains(&new.wrapping_sub(before))
+            }
             // A list alone misses a replica that has come and gone.
             _ => gone.count() > timed_out,
         }

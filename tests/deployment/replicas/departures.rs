@@ -154,6 +154,19 @@ fn backup_holds_no_write_where_replicas_are_announced(#[case] discovery: Discove
 
 #[test]
 #[ignore = "long level"]
+fn reset_of_the_statistics_holds_no_write() -> TestResult {
+    let shard = Shard::start(OneAddress);
+    let client = shard.client();
+    shard.primary.query::<()>("CONFIG RESETSTAT");
+    thread::sleep(MAX_SURVEY_AGE);
+    shard.primary.proxy.reset_counts();
+    let _guard = client.mutex("job").lock()?;
+    assert!(shard.primary.proxy.count(named("PING")) <= 4);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long level"]
 fn backup_behind_one_address_holds_a_write_until_a_failover_would_be_known() -> TestResult {
     let shard = Shard::start(OneAddress);
     let client = shard.client();

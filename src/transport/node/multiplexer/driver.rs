@@ -258,7 +258,11 @@ impl Driver {
             if !submission.finish(&self.replicas) {
                 return Err(Failure::closed(&endpoint.address()));
             }
-        } else if self
+            return Ok(());
+        }
+        // The requests behind this one rely on its survey, and finish before the resend does.
+        script::record_survey(&self.replicas, &submission.request);
+        if self
             .exchange
             .requests()
             .any(|later| submission.would_undo(later))

@@ -202,9 +202,14 @@ impl Replicas {
         })
     }
 
+    /// Whether a replica may have been promoted.
+    pub(crate) fn is_inquiring(&self) -> bool {
+        self.with_current(|monitor, _| monitor.is_inquiring())
+    }
+
     /// Returns how far the primary can be believed about the holder of a lock.
     pub(super) fn source(&self) -> Source {
-        if self.with_current(|monitor, _| monitor.is_inquiring()) {
+        if self.is_inquiring() {
             Source::Doubted
         } else if self.are_awaited() {
             Source::TrustedUntil(self.pool.endpoint().replaced_at())

@@ -49,6 +49,7 @@ impl SlotMap {
                 primary.node.replicas.announce(Announcement {
                     count: replicas.map_or(0, |replicas| replicas.len() as u32),
                     addresses: replicas.cloned(),
+                    is_complete: true,
                     is_promoting: false,
                 });
                 primaries.push(primary);

@@ -40,6 +40,7 @@ use crate::transport::config::Access;
 use crate::transport::connection::{Endpoint, invalid_url, join_addresses, parse_voters};
 use crate::transport::failure::Limit;
 use crate::transport::node::send_all;
+use crate::transport::replication::Announcement;
 use crate::transport::{Budget, Cause, Config, Failure, Node, PrimaryCheck};
 use crate::util::clock::{BootTime, Clock};
 use crate::util::signal::Signal;
@@ -241,16 +242,18 @@ impl Sentinel {
         if self.is_confirmed(called_at, began_at, max_age) {
             return Ok(());
         }
-        let primary = self.find_majority(budget, withdrawn)?;
+        let (primary, have_all_answered) = self.find_majority(budget, withdrawn)?;
         let (host, port) = self.access.map_address(&primary.0, primary.1)?;
         // This goes first, so that no write to a new primary expects too few replicas.
-        let lists = self
-            .sentinels
-            .iter()
-            .filter_map(|one| one.replicas.lock().clone());
-        self.primary
-            .replicas
-            .announce(replicas::summarize(lists, &primary));
+        let lists = self.sentinels.iter();
+        let lists: Vec<_> = lists
+            .filter_map(|one| one.replicas.lock().clone())
+            .collect();
+        let is_complete = have_all_answered && lists.len() == self.sentinels.len();
+        self.primary.replicas.announce(Announcement {
+            is_complete,
+            ..replicas::summarize(lists.into_iter(), &primary)
+        });
         self.primary.endpoint.move_to(&host, port);
         // The answers are only known to be as recent as the questions. A failure or a check that
         // came while they were on their way must not take them for later news.
@@ -287,8 +290,13 @@ impl Sentinel {
         }
     }
 
-    /// Asks all sentinels at once, and returns as soon as a majority agree.
-    fn find_majority(&self, budget: Budget, withdrawn: Option<&Signal>) -> Answer {
+    /// Asks all sentinels at once, and returns as soon as a majority agree. Also returns whether all
+    /// have answered.
+    fn find_majority(
+        &self,
+        budget: Budget,
+        withdrawn: Option<&Signal>,
+    ) -> Result<((String, u16), bool)> {
         // Each discovery has a channel of its own, so a late answer to an earlier one cannot count.
         let (sender, replies) = unbounded();
         let ask = |index: usize| {
@@ -326,24 +334,29 @@ impl Sentinel {
                 && has_majority(primary, &answers)
             {
                 let primary = primary.clone();
-                self.await_leader(answers, &replies, budget);
-                return Ok(primary);
+                self.await_leader(&mut answers, &replies, budget);
+                let have_all_answered = answers.iter().all(|it| matches!(it, Some(Ok(_))));
+                return Ok((primary, have_all_answered));
             }
         }
         Err(self.no_majority(answers))
     }
 
-    /// Gives the sentinels that are missing from `answers` a moment, in a client's first discovery.
+    /// Gives the sentinels that are missing from `answers` a moment, in a client's first discovery
+    /// and during an inquiry.
     ///
     /// Only the one that leads a failover flags its replica as promoted. A client that has just
-    /// started has no other sign of that, if a replica that is not announced keeps the count up.
+    /// started has no other sign of that, if a replica that is not announced keeps the count up. The
+    /// leader may also be the only one that knows of a new replica.
     fn await_leader(
         &self,
-        mut answers: Vec<Option<Answer>>,
+        answers: &mut [Option<Answer>],
         replies: &Receiver<(usize, Answer)>,
         budget: Budget,
     ) {
-        if !self.primary.replicas.are_all_awaited() || self.confirmed_at.lock().is_some() {
+        let replicas = &self.primary.replicas;
+        let is_first = self.confirmed_at.lock().is_none();
+        if !replicas.are_all_awaited() || !(is_first || replicas.is_inquiring()) {
             return;
         }
         let until = budget

@@ -289,6 +289,19 @@ fn blip_fails_no_write_while_the_sentinels_are_down() {
 }
 
 #[test]
+fn first_replica_is_not_promoted_unnoticed_while_the_sentinels_are_out_of_reach() {
+    let plan = Plan {
+        idle: (3000, 20_000),
+        events: vec![(3000, SentinelsDie), (4000, back(1))],
+        failovers: vec![Failover::planned(18_000, 1)],
+        end: 30_000,
+        ..Plan::quiet(Listed, Sentinel, 0)
+    };
+    let report = run(plan);
+    assert!(report.lost(&report.log.promotions[0]).is_empty());
+}
+
+#[test]
 fn healthy_client_makes_one_survey_a_second() {
     for topology in TOPOLOGIES {
         for replicas in 0..=2 {

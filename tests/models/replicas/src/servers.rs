@@ -335,6 +335,7 @@ impl Servers {
         (!self.are_sentinels_dead).then(|| Announcement {
             count: addresses.len() as u32,
             addresses: Some(addresses),
+            is_complete: true,
             is_promoting: is_led && self.named != self.primary,
         })
     }
