@@ -340,8 +340,10 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
 
     /// Whether a write with these `acks` has the survey that it needs, if any.
     fn has_evidence(&self, acks: Acks) -> bool {
+        // The write may have omitted its survey only because that of another one has failed.
+        let needs_none = || !self.is_watchful() || self.roster.is_opaque();
         acks.is_surveyed
-            .unwrap_or_else(|| !self.is_watchful() || self.roster.is_opaque())
+            .unwrap_or_else(|| needs_none() && !self.roster.lacks_survey())
     }
 
     /// Notes that a write with these `acks` is not [admitted](Self::admits).

@@ -95,8 +95,12 @@ impl Loss<'_> {
     }
 
     /// A replica is unknown unless the client has written while it was in sync, within a minute.
+    /// The client counts replicas, so a new one can also take the place of one that is away.
     fn has_newcomer(&self) -> bool {
         let log = &self.report.log;
+        let has_substitute = log.arrivals.iter().any(|&(at, replica)| {
+            replica > self.report.plan.replicas && at <= self.end() && at + MEMORY > self.end()
+        });
         let is_known = |arrived_at: Ms, replica: usize| {
             let before = |&&(at, server): &&(Ms, usize)| server == replica && at <= arrived_at;
             let (Some(&(recovered_at, _)), Some(&(lapsed_at, _))) = (
@@ -111,7 +115,8 @@ impl Loss<'_> {
         };
         let span = self.promoted.at - 2000..=self.end();
         let mut arrivals = log.arrivals.iter();
-        arrivals.any(|&(at, replica)| span.contains(&at) && !is_known(at, replica))
+        arrivals
+            .any(|&(at, replica)| span.contains(&at) && (has_substitute || !is_known(at, replica)))
     }
 
     /// Whether the replica was still linked when each lost write was applied.
