@@ -18,7 +18,7 @@ fn mask(value: &str) -> String {
         if let Some((name @ ("host" | "pid" | "thread" | "run_id"), _)) = word.split_once('=') {
             return format!("{name}=*");
         }
-        let (prefix, value) = word.split_at(word.rfind(['=', ':']).map_or(0, |at| at + 1));
+        let (prefix, value) = word.split_at(word.rfind(['=', ':', '-']).map_or(0, |at| at + 1));
         let masked = match value.bytes().take_while(u8::is_ascii_digit).count() {
             _ if value.len() == OWNER.len() => "ID",
             13 => "MILLIS",
@@ -148,6 +148,8 @@ fn permits_format_is_stable() -> TestResult {
             "zset {a}:lh:sem[used] 2",
             "hash {a}:lh:sem:record[fencing] MICROS",
             "hash {a}:lh:sem:record[limit] 3",
+            "hash {a}:lh:sem:record[ended] gaps=0-MICROS ",
+            "hash {a}:lh:rw:record[ended] gaps=0-MICROS ",
             "hash {a}:lh:sem:record[holder:2/3:ID] token=MICROS owner=2/3:ID host=* pid=* \
              thread=* label=app ttl=3600000 term=3600000",
             "hash {a}:lh:rw:record[fencing] MICROS",

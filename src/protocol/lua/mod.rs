@@ -145,15 +145,18 @@ scripts! {
 
     PERMITS_ACQUIRE = "permits/acquire" uses [
         common, quarantine, steps, queue/operations, queue/enqueue, queue/invite, permits/leases,
-        permits/expiry, permits/handoff, sighting, permits/forgotten, queue/imminent, permits/sight
+        permits/expiry, permits/handoff, permits/history, sighting, permits/forgotten,
+        queue/imminent, permits/sight
     ];
-    PERMITS_RENEW = "permits/renew" uses [common, permits/leases] then "permits/renew_lost" uses [
+    PERMITS_RENEW = "permits/renew" uses [
+        common, permits/leases, permits/history
+    ] then "permits/renew_lost" uses [
         steps, permits/expiry, sighting, testimony, permits/forgotten
     ];
     PERMITS_SHORTEN = "permits/shorten" uses [common, permits/leases];
     PERMITS_RELEASE = "permits/release" uses [
         common, steps, queue/operations, permits/leases, permits/handoff, permits/expiry, testimony,
-        permits/recall
+        permits/history, permits/recall
     ];
     PERMITS_ROLLBACK = "permits/rollback" uses [
         common, steps, queue/operations, permits/leases, permits/handoff

@@ -198,6 +198,67 @@ fn only_a_newcomer_overlaps_and_nobody_is_misreported_or_delayed(#[case] kind: K
     });
 }
 
+/// Newcomers that share the lock leave a later token than the one that the waiter has seen.
+#[rstest]
+#[case::reader(LockType::Read, false)]
+#[ignore = "long level"]
+#[case::reader_after_a_snapshot(LockType::Read, true)]
+#[ignore = "long level"]
+#[case::permit(LockType::Permit, false)]
+#[ignore = "long level"]
+#[case::permit_after_a_snapshot(LockType::Permit, true)]
+fn newcomer_does_not_hide_the_loss(
+    #[case] kind: LockType,
+    #[case] has_snapshot: bool,
+    #[values(First::Waiter, First::Renewal, First::Release)] next: First,
+) -> TestResult {
+    let directory = DataDirectory::create();
+    let server = Server::start_with(["--dir", directory.path().to_str().unwrap()])?;
+    let kind = Kind::Single(kind);
+    let come_and_go = || kind.acquire(&server.client(), Wait::immediate()).map(drop);
+    if has_snapshot {
+        come_and_go()?;
+        server.query::<()>("SAVE");
+    }
+    let holder_proxy = Proxy::to(&server);
+    let holder = client_with_long_timeouts(Client::builder().url(holder_proxy.url()));
+    let held = kind.acquire(&holder, Wait::immediate())?;
+    let proxy = Proxy::to(&server);
+    let client = client_with_long_timeouts(Client::builder().url(proxy.url()));
+    let waiter = thread::spawn(move || {
+        kind.rival()
+            .acquire(&client, (3 * TIMEOUT).into())
+            .map(drop)
+    });
+    let lock_type = kind.lock_type();
+    let is_poll = move |request: &Request| lock_type.matches_script("acquire", "job", request);
+    eventually("the waiter polls", || proxy.count(is_poll) >= 3);
+    let barrier = proxy.always(is_poll, Action::Reject);
+    server.restart()?;
+    eventually("the holder reconnects", || holder.ping().is_ok());
+    // Those polls have taken over a second, which is the least that a record notes as a gap.
+    come_and_go()?;
+
+    let lock = lock_type.of(&server.client(), "job");
+    match next {
+        First::Waiter => barrier.remove(),
+        First::Renewal => _ = assert_lost(held.leases()[0].extend(HOUR), LossReason::Revoked),
+        _ => {}
+    }
+    if next != First::Release {
+        eventually("the cooldown starts", || {
+            waiter.is_finished()
+                || lock
+                    .inspect()
+                    .is_ok_and(|it| it.state == LockState::Cooldown)
+        });
+        assert!(!waiter.is_finished(), "the waiter overlaps");
+    }
+    drop(held);
+    barrier.remove();
+    Ok(join_thread(waiter)?)
+}
+
 #[test]
 fn watchdog_protects_its_holder() -> TestResult {
     let server = Server::start()?;

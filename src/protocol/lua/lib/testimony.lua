@@ -25,7 +25,8 @@ local function decode_testimony(text)
   }
 end
 
--- Whether a record that has no token may simply have expired, so that its absence proves nothing:
+-- Whether a record that has no token, or that `is_newer` than the testimony, may simply have
+-- expired, so that its absence proves nothing:
 --
 -- 1. The holder's lease expires or is force-unlocked, and the holder does not notice.
 -- 2. Another one acquires the lock, and releases it cleanly.
@@ -33,9 +34,9 @@ end
 --
 -- Every holder with a long TTL renews rarely enough for that. If the server has restarted
 -- meanwhile, that is by far the likelier cause.
-local function may_have_expired(record, testimony)
+local function may_have_expired(record, testimony, is_newer)
   local RETENTION_MARGIN_MS = 1000
   return testimony.age_ms > CLEAN_RETENTION_MS - RETENTION_MARGIN_MS
-    and not redis.call('HGET', record, 'fencing')
+    and (is_newer or not redis.call('HGET', record, 'fencing'))
     and not has_started_within(testimony.age_ms)
 end

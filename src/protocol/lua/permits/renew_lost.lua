@@ -5,7 +5,8 @@ if not testimony then
   return 'not_held'
 end
 testimony.share = format_integer(permit_limit(owner)) .. '!'
-if may_have_expired(keys.record, testimony) or not has_forgotten(state, testimony) then
+local is_newer = find_gap(redis.call('HGET', keys.record, 'ended'), testimony.token) == '0'
+if may_have_expired(keys.record, testimony, is_newer) or not has_forgotten(state, testimony) then
   return 'not_held'
 end
 

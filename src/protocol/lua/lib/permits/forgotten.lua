@@ -27,11 +27,27 @@ local function has_forgotten(state, seen)
     -- The only holder has released its permits since.
     return false
   end
-  if is_behind(token, seen) then
+  if is_behind(token, seen) or find_gap(ended, seen.token) then
     return true
   end
   local expiry_ms = holder and tonumber(redis.call('ZSCORE', state.keys.leases, owner)) or 0
   return ends_early(holder, expiry_ms - state.now_ms, seen)
+end
+
+-- Adds the token of the sighting `seen` to a record that lacks it, so that the same sighting cannot
+-- start another cooldown. Returns whether the record has lacked it.
+local function restore_token(record, token, ended, seen)
+  if is_behind(token, seen) then
+    redis.call('HSET', record, 'fencing', seen.token)
+    return true
+  end
+  local from = find_gap(ended, seen.token)
+  if from then
+    local gaps, endings = split_history(ended)
+    gaps = string.gsub(gaps, '%f[%d]' .. from .. '%-', seen.token .. '-', 1)
+    write_history(record, gaps, endings)
+  end
+  return from ~= nil
 end
 
 -- Keeps everybody out for as long as the holders of the sighting `seen` may trust their leases.
@@ -41,14 +57,12 @@ local function protect(state, seen)
   local permits, is_alone = string.match(seen.share, '^(%d+)(!?)$')
   is_alone = is_alone == '!'
   local expiry_ms = state.now_ms + protection_ms(seen)
-  local fields = redis.call('HMGET', record, 'fencing', 'renewed', 'blocked', 'holder:' .. owner)
+  local fields =
+    redis.call('HMGET', record, 'fencing', 'renewed', 'blocked', 'holder:' .. owner, 'ended')
   local token, protection, holder = progress(fields[1], fields[2]), fields[3], fields[4]
 
-  if is_behind(token, seen) then
-    redis.call('HSET', record, 'fencing', seen.token)
-    if not holder and takes_whole_limit(owner) then
-      redis.call('HSET', record, 'crashed', 'cause=expired ' .. seen.holder)
-    end
+  if restore_token(record, token, fields[5], seen) and not holder and takes_whole_limit(owner) then
+    redis.call('HSET', record, 'crashed', 'cause=expired ' .. seen.holder)
   end
   local own_expiry_ms = holder and tonumber(redis.call('ZSCORE', leases, owner))
   if own_expiry_ms then

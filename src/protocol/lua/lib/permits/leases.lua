@@ -9,8 +9,8 @@
 --              `crashed`, and an entry `holder:OWNER` for each holder. For forgotten.lua, `renewed`
 --              has the time of the latest renewal (us), `reserved` the owner ID and the expiry of
 --              the latest reservation, and the entry `blocked` names the `lease` of the latest
---              protective cooldown and the `owner`s whose releases end it. For recall.lua, the entry
---              `ended` has a field for each of the last forgotten holders that have released.
+--              protective cooldown and the `owner`s whose releases end it. history.lua describes
+--              the entry `ended`.
 --              permits/inspect.lua counts the holders, so it must know every other field.
 --
 -- The functions take the `state` that `load_state` returns.

@@ -5,11 +5,10 @@
 
 -- Adds `owner` to the entry `ended`, so that no sighting of it alone starts a protective cooldown.
 local function note_ending(state, owner)
-  local MAX_LENGTH = 1000 -- about 20 holders
   local ended = redis.call('HGET', state.keys.record, 'ended')
   if not field(ended, owner) then
-    local entry = ended and owner .. '=1 ' .. ended or owner .. '=1'
-    redis.call('HSET', state.keys.record, 'ended', string.sub(entry, 1, MAX_LENGTH))
+    local gaps, endings = split_history(ended)
+    write_history(state.keys.record, gaps, owner .. '=1 ' .. endings)
   end
 end
 
@@ -23,7 +22,10 @@ local function recall_holder(state, owner, crash, testimony)
   local token = tonumber(fields[1]) or 0
   local lacks_grant = token < tonumber(testimony.token)
   local lacks_renewal = math.max(token, tonumber(fields[2]) or 0) < testimony.confirmed_ms * 1000
-  if not (lacks_grant or lacks_renewal) or field(fields[3], owner) then
+  -- Later holders hide both, and then the ending is all that is left to record.
+  local latest = math.max(tonumber(testimony.token), testimony.confirmed_ms * 1000)
+  local is_hidden = find_gap(fields[3], latest)
+  if not (lacks_grant or lacks_renewal or is_hidden) or field(fields[3], owner) then
     return false
   end
   if may_have_expired(record, testimony) then
