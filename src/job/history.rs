@@ -30,8 +30,9 @@ pub struct Attempt {
     pub duration: Option<Duration>,
     /// How the run ended.
     pub outcome: AttemptOutcome,
-    /// Why the run [failed](AttemptOutcome::Failed): the first 200 bytes of the closure's error, or
-    /// of the text passed to [`JobRun::fail`](crate::JobRun::fail).
+    /// Why the run [failed](AttemptOutcome::Failed): the first 200 bytes of the text passed to
+    /// [`JobRun::fail`](crate::JobRun::fail), or of the closure's error if the job
+    /// [stores that](crate::Job::with_error_messages).
     pub reason: Option<String>,
 }
 

@@ -8,7 +8,7 @@ use std::{fmt, slice};
 use redis::{FromRedisValue, Pipeline};
 
 use super::schedule::from_unix_millis;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::fencing::FencingToken;
 use crate::protocol::{MAX_REASON_LEN, NewCompletion, Outcome, Reason, printable};
 use crate::raw::{Lease, Predecessor, RawGuard, transaction};
@@ -122,9 +122,10 @@ impl JobRun {
     /// The reason is formatted with `{:#}`, truncated to 200 bytes and stored in Redis. Control
     /// characters become spaces.
     ///
-    /// An HTTP URL in it keeps only its scheme and host. Any other URL loses its credentials, and
-    /// whatever follows `?`, `#` or `;`. A setting such as `password=…` or `token=…` loses its
-    /// value, and what follows if that could be part of it. Keep other secrets out of the reason.
+    /// Keep secrets out of it, because their removal is best effort. An HTTP URL keeps only its
+    /// scheme and host. Any other URL loses its credentials, and whatever follows `?`, `#` or `;`. A
+    /// setting such as `password=…` or `token=…` loses its value, and what follows if that could be
+    /// part of it.
     ///
     /// The next run's [`predecessor`](Self::predecessor) is [`Abandoned`](Predecessor::Abandoned),
     /// so that it can repair the work. If this run's own predecessor was not clean, the next run
@@ -166,24 +167,6 @@ impl JobRun {
         Sendable::new(vec![raw.lease().clone()], move || {
             Self::new(raw, completion)
         })
-    }
-
-    /// Calls `work`, and ends the run according to its result.
-    pub(super) fn execute<T, E: From<Error> + fmt::Display>(
-        self,
-        work: impl FnOnce(&Self) -> Result<T, E>,
-    ) -> Result<T, E> {
-        match work(&self) {
-            Ok(output) => {
-                self.complete()?;
-                Ok(output)
-            }
-            Err(error) => {
-                // The caller needs the closure's error. A failed release is logged.
-                let _ = self.fail(&error);
-                Err(error)
-            }
-        }
     }
 }
 

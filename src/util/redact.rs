@@ -64,8 +64,12 @@ fn redact_settings(text: &str) -> String {
         // The value may end with the name of another secret, as in `token=a,pwd = SECRET`.
         let precedes_value = value.ends_with('=') || tail.trim_start().starts_with('=');
         let opens_secret = precedes_value && names_a_secret(value.trim_end_matches('='));
-        let may_continue =
-            value.contains(QUOTES) || escapes_whitespace || has_semicolons || opens_secret;
+        let unquoted = value.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
+        let is_open = unquoted
+            .filter(|it| !it.is_empty())
+            .unwrap_or(value)
+            .contains(QUOTES);
+        let may_continue = is_open || escapes_whitespace || has_semicolons || opens_secret;
         rest = if may_continue { "" } else { tail };
         redacted.push(CUT);
     }
@@ -252,6 +256,11 @@ mod tests {
             ("Pwd=x;Passphrase='a SECRET'", "Pwd=…"),
             ("mssql://db;password={a SECRET}", "mssql://db;…"),
             ("PGPASSWORD=SECRET psql failed", "PGPASSWORD=… psql failed"),
+            (
+                r#"PGPASSWORD="SECRET" "pg_dump" failed: disk full"#,
+                r#"PGPASSWORD=… "pg_dump" failed: disk full"#,
+            ),
+            (r#"password="a"" SECRET" port=1"#, "password=…"),
             ("SECRET_KEY=a DB_PASS=b", "SECRET_KEY=… DB_PASS=…"),
             ("Password=a SECRET; Uid=sa", "Password=…"),
             ("pwd=SECRET refused; retry", "pwd=… refused; retry"),

@@ -84,5 +84,5 @@ fn batch_survives_a_kill_and_reports_the_item_that_always_fails(cli: Cli) {
         panic!("{table}");
     };
     assert_eq!(summary, "CRITICAL: 1 failed, 199 ok");
-    assert_contains_all(row, &[BAD_ITEM, "failed (the file is corrupt)"]);
+    assert_contains_all(row, &[BAD_ITEM, "failed (the work returned an error)"]);
 }

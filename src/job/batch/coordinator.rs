@@ -11,6 +11,7 @@ use super::scheduler::{Action, Outcome, Scheduler};
 use super::worker::{Report, Work, Workers};
 use crate::error::{Error, ErrorKind, Result};
 use crate::job::Job;
+use crate::util::redact::redact;
 use crate::wait::Wait;
 
 const FAILED_HINT: &str = "fix the cause, and run the batch again";
@@ -150,7 +151,7 @@ impl<'a> Coordinator<'a> {
             let will_retry = *may_retry && self.scheduler.retry_delay(index).is_some();
             let job = &self.jobs[index];
             let telemetry = &job.raw.client.context.telemetry;
-            telemetry.warn_of_failed_job(job.name(), reason, will_retry);
+            telemetry.warn_of_failed_job(job.name(), &redact(reason), will_retry);
         }
         self.scheduler.on_attempt(index, outcome, Instant::now());
         Ok(())

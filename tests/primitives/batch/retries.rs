@@ -60,13 +60,33 @@ fn default_is_five_retries_in_31_seconds() {
 }
 
 #[test]
-fn reason_loses_the_secrets_of_a_url() {
+fn caller_gets_the_whole_error_and_redis_gets_none_of_it() -> TestResult {
     let server = ProxiedServer::start();
+    let client = host(&server);
     let failure = "https://bot:s3cret@example.com/v1?key=s3cret";
-    let result = batch(&host(&server), 1).run(|_, _| Err(failure));
+    let result = batch(&client, 1).run(|_, _| Err(failure));
     let error = assert_err(result, Exhausted);
-    assert_eq!(error.failed_jobs()[0].message(), "https://…@example.com/…");
-    assert!(!format!("{error:?}").contains("s3cret"), "{error:?}");
+    assert_eq!(error.failed_jobs()[0].message(), failure);
+    let history = job(&client, 0).history()?;
+    assert_eq!(
+        history[0].reason.as_deref(),
+        Some("the work returned an error")
+    );
+    Ok(())
+}
+
+#[test]
+fn message_that_a_job_stores_loses_the_secrets_of_a_url() -> TestResult {
+    let server = ProxiedServer::start();
+    let job = job(&host(&server), 0).with_error_messages();
+    let batch = Batch::new([0], |_| job.clone()).with_retry_delays([]);
+    let result = batch.run(|_, _| Err("https://bot:s3cret@example.com/v1?key=s3cret"));
+    assert_err(result, Exhausted);
+    assert_eq!(
+        job.history()?[0].reason.as_deref(),
+        Some("https://…@example.com/…")
+    );
+    Ok(())
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn records_every_outcome_and_expires() -> TestResult {
     let result: TestResult<Option<()>> = job.run(|_| Err("job failed".into()));
     assert_eq!(result.unwrap_err().to_string(), "job failed");
     assert_recorded(Failed);
-    assert_eq!(reasons(&job), ["job failed", "disk full"]);
+    assert_eq!(reasons(&job), ["the work returned an error", "disk full"]);
 
     let panics = || job.run::<(), Error>(|_| resume_unwind(Box::new(())));
     catch_unwind(AssertUnwindSafe(panics)).unwrap_err();

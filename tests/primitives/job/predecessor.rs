@@ -61,7 +61,7 @@ fn peek(job: &Job) -> Predecessor {
 fn failure_is_reported_to_a_waiting_standby() -> TestResult {
     for failure in FAILURES {
         let (server, client) = setup();
-        let job = client.job("job");
+        let job = client.job("job").with_error_messages();
         let repair = |job: &Job| job.run(|run| Ok::<_, Error>(abandoned_token(run.lease())));
         let mut standby = None;
         let token = failure.run(&job, || {
