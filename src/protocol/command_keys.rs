@@ -25,25 +25,32 @@ pub(super) fn keys_of<'a>(name: &[u8], args: &[&'a [u8]]) -> Vec<&'a [u8]> {
         keys_then_ids
     };
     let first = range(0, 1);
+    let is_subcommand = |word: &str| {
+        args.first()
+            .is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+    };
 
     match &*String::from_utf8_lossy(name).to_ascii_uppercase() {
-        "ACL" | "CLUSTER" | "COMMAND" | "CONFIG" | "ECHO" | "FUNCTION" | "INFO" | "KEYS"
-        | "LATENCY" | "PING" | "PUBLISH" | "PUBSUB" | "SCAN" | "SLOWLOG" | "SPUBLISH" => Vec::new(),
+        "ACL" | "BACKUP" | "CLUSTER" | "COMMAND" | "CONFIG" | "ECHO" | "FUNCTION" | "HOTKEYS"
+        | "INFO" | "KEYS" | "LATENCY" | "PING" | "PUBLISH" | "PUBSUB" | "SCAN" | "SLOWLOG"
+        | "SPUBLISH" => Vec::new(),
         "DEL" | "EXISTS" | "MGET" | "PFCOUNT" | "PFMERGE" | "SDIFF" | "SDIFFSTORE" | "SINTER"
         | "SINTERSTORE" | "SUNION" | "SUNIONSTORE" | "TOUCH" | "UNLINK" => args.to_vec(),
-        "BLMOVE" | "BRPOPLPUSH" | "COPY" | "GEOSEARCHSTORE" | "LCS" | "LMOVE" | "RENAME"
-        | "RENAMENX" | "RPOPLPUSH" | "SMOVE" | "ZRANGESTORE" => range(0, 2),
+        "BLMOVE" | "BLMOVEM" | "BRPOPLPUSH" | "BZMOVE" | "COPY" | "GEOSEARCHSTORE" | "LCS"
+        | "LMOVE" | "LMOVEM" | "RENAME" | "RENAMENX" | "RPOPLPUSH" | "SMOVE" | "ZMOVE"
+        | "ZMOVEMEMBER" | "ZRANGESTORE" => range(0, 2),
         "BLPOP" | "BRPOP" | "BZPOPMAX" | "BZPOPMIN" => range(0, args.len().saturating_sub(1)),
-        "BITOP" => range(1, args.len()),
-        "MEMORY" | "OBJECT" | "PFDEBUG" | "XGROUP" | "XINFO" => range(1, 1),
+        "BITOP" | "BITROAROP" => range(1, args.len()),
+        "BLESS" if is_subcommand("SCAN") => Vec::new(),
+        "HIMPORT" if !is_subcommand("SET") => Vec::new(),
+        "BLESS" | "HIMPORT" | "MEMORY" | "OBJECT" | "PFDEBUG" | "XGROUP" | "XINFO" => range(1, 1),
         "MSET" | "MSETNX" => args.iter().step_by(2).copied().collect(),
         "MSETEX" => {
             let keys = args.iter().skip(1).step_by(2);
             keys.take(count_at(0)).copied().collect()
         }
-        "LMPOP" | "SINTERCARD" | "ZDIFF" | "ZINTER" | "ZINTERCARD" | "ZMPOP" | "ZUNION" => {
-            counted(0)
-        }
+        "LMPOP" | "SDIFFCARD" | "SINTERCARD" | "SUNIONCARD" | "ZDIFF" | "ZINTER" | "ZINTERCARD"
+        | "ZMPOP" | "ZUNION" => counted(0),
         "BLMPOP" | "BZMPOP" | "EVAL" | "EVALSHA" | "EVALSHA_RO" | "EVAL_RO" | "FCALL"
         | "FCALL_RO" => counted(1),
         "ZDIFFSTORE" | "ZINTERSTORE" | "ZUNIONSTORE" => [first, counted(1)].concat(),

@@ -13,6 +13,7 @@ mod admin;
 mod batch;
 mod command_keys;
 mod command_reads;
+mod commands;
 mod entry;
 mod job;
 mod keys;
@@ -24,6 +25,7 @@ mod record;
 mod redlock;
 mod release;
 mod reply;
+mod results;
 mod script;
 mod transaction;
 #[cfg(feature = "serde")]

@@ -68,8 +68,25 @@ pub(crate) struct Grant {
 pub(crate) struct StoredValue {
     /// The key's `PTTL`, which is -1 without an expiry, and -2 if there is no key.
     pub(crate) pttl: i64,
+    /// When the key had that `PTTL`, in Unix milliseconds on the server's clock.
+    pub(crate) read_at_ms: u64,
     /// `None` if it is longer than the reader has asked for.
     pub(crate) data: Option<Arc<Vec<u8>>>,
+}
+
+#[cfg(feature = "serde")]
+impl StoredValue {
+    /// Returns the server's time from which the key may have expired, if it has an expiry.
+    pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+        // Both numbers are rounded, and the server has not read them at the very same moment.
+        const MARGIN_MS: u64 = 5;
+        let pttl = u64::try_from(self.pttl).ok()?;
+        Some(
+            self.read_at_ms
+                .saturating_add(pttl)
+                .saturating_sub(MARGIN_MS),
+        )
+    }
 }
 
 /// Omits the data, which may be secret.
@@ -228,6 +245,7 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                 value: match next() {
                     Value::Int(pttl) => Some(StoredValue {
                         pttl,
+                        read_at_ms: from_redis_value(next())?,
                         data: from_redis_value::<Option<Vec<u8>>>(next())?.map(Arc::new),
                     }),
                     _ => None,

@@ -12,28 +12,21 @@
 //! the first half, in the same round trip. The client discards their results unless the fences
 //! hold.
 //!
-//! The transaction of `Client::query` has no fences, so its first half is only the `MULTI`.
+//! The transaction of `Client::query` has no fences, so its first half is only the `MULTI`. A
+//! single read needs not even that.
 
-use std::any::type_name;
 use std::sync::Arc;
 use std::time::Instant;
 
-use redis::{
-    Arg, Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value, from_redis_value_ref,
-};
+use redis::{Cmd, FromRedisValue, Pipeline, Value, from_redis_value_ref};
 
-use super::command_keys::keys_of;
 use super::command_reads::is_read;
+use super::commands::{self, first_key, main_commands};
 use super::keys::{DataKeys, Keys};
 use super::record::Owner;
-use crate::error::{Delivery, Error, ErrorKind, KeyProblem, Result};
+use super::results::{self, Effect};
+use crate::error::{Error, ErrorKind, Result};
 use crate::transport::{KeyGroup, Watched};
-
-/// Commands that would escape the transaction, change the state of a pooled connection, or delete
-/// the lock without naming it.
-const FORBIDDEN: &str = "ASKING AUTH CLIENT DISCARD EXEC FLUSHALL FLUSHDB HELLO MONITOR MULTI \
-    PSUBSCRIBE PSYNC PUNSUBSCRIBE QUIT READONLY READWRITE REPLCONF RESET SCRIPT SELECT SFLUSH \
-    SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE SWAPDB SYNC TRIMSLOTS UNSUBSCRIBE UNWATCH WATCH";
 
 /// A lock that must still be held when a transaction commits.
 pub(crate) struct Fence {
@@ -48,19 +41,18 @@ pub(crate) struct Expected {
     pub(crate) key: Arc<str>,
     /// `None` if there was no value.
     pub(crate) data: Option<Arc<Vec<u8>>>,
-    /// From when on a value that is gone counts as expired, rather than as deleted.
+    /// The server's time from which a value that is gone has expired, rather than been deleted.
+    pub(crate) expires_at_ms: Option<u64>,
+    /// From when on that may happen before a write arrives.
     pub(crate) may_expire_from: Option<Instant>,
 }
 
 impl Expected {
-    pub(super) fn may_be_missing(&self) -> bool {
-        self.data.is_none() || self.may_expire_from.is_some_and(|at| Instant::now() >= at)
-    }
-
-    fn is_met_by(&self, reply: &Value) -> bool {
+    fn is_met_by(&self, reply: &Value, now_ms: f64) -> bool {
+        let has_expired = self.expires_at_ms.is_some_and(|at| now_ms >= at as f64);
         match reply {
             Value::BulkString(stored) => self.data.as_deref() == Some(stored),
-            Value::Nil => self.may_be_missing(),
+            Value::Nil => self.data.is_none() || has_expired,
             _ => false,
         }
     }
@@ -77,6 +69,8 @@ pub(crate) struct Transaction<'a> {
     fences: Vec<Fence>,
     /// Makes the commit depend on a shared value too.
     pub(crate) expected: Option<&'a Expected>,
+    /// See [`Watched::is_durable`].
+    pub(crate) is_durable: bool,
     pipeline: &'a Pipeline,
 }
 
@@ -93,13 +87,13 @@ impl<'a> Transaction<'a> {
     }
 
     fn new(keys: Arc<dyn KeyGroup>, fences: Vec<Fence>, pipeline: &'a Pipeline) -> Result<Self> {
-        for command in pipeline.cmd_iter() {
-            check_command(command, &fences)?;
-        }
+        let reserved: Vec<_> = fences.iter().flat_map(|fence| fence.keys.all()).collect();
+        commands::check(pipeline, &reserved)?;
         Ok(Self {
             keys,
             fences,
             expected: None,
+            is_durable: true,
             pipeline,
         })
     }
@@ -109,45 +103,15 @@ impl<'a> Transaction<'a> {
     }
 
     /// Converts the results of a successful `EXEC` as `Pipeline::query` would.
-    pub(crate) fn decode<T: FromRedisValue>(&self, mut results: Vec<Value>) -> Result<T> {
-        // Drop the result of any `EXISTS` that `commit` has appended.
-        results.truncate(self.pipeline.len());
-        let failed = describe_first_error(&results);
-        let key_problem = results.iter().find_map(key_problem);
-        let has_nil = results.iter().any(contains_nil);
-        if self.pipeline.is_transaction() {
-            // An atomic pipeline expects its results as the reply to its own `EXEC`.
-            results = vec![Value::Array(results)];
-        }
-        // The errors of redis-rs are dropped because they quote the data, which may be secret.
-        let replies = self.pipeline.query::<Value>(&mut Replay(results));
-        let is_single = matches!(&replies, Ok(Value::Array(replies)) if replies.len() == 1);
-        if let Ok(replies) = replies
-            && let Ok(output) = T::from_redis_value(replies)
-        {
-            return Ok(output);
-        }
-
-        let problem = failed.unwrap_or_else(|| {
-            let expected = type_name::<T>();
-            let mut problem = format!("the replies are not a `{expected}`");
-            let is_collection = T::from_redis_value(Value::Array(Vec::new())).is_ok();
-            if is_single && !is_collection && !expected.starts_with('(') {
-                problem +=
-                    &format!("; even a single reply comes in a tuple, as in `({expected},)`");
-            }
-            if has_nil {
-                problem += "; one is nil, as for a missing key, which may need an `Option`";
-            }
-            problem
-        });
-        let error = if self.is_read() {
-            Error::new(ErrorKind::Command, problem)
+    pub(crate) fn decode<T: FromRedisValue>(&self, results: Vec<Value>) -> Result<T> {
+        let effect = if self.is_read() {
+            Effect::None
+        } else if self.is_single() && !self.is_conditional() {
+            Effect::OneCommand
         } else {
-            let message = format!("the transaction committed, but {problem}");
-            Error::new(ErrorKind::Command, message).with_delivery(Delivery::MaybeApplied)
+            Effect::Commit
         };
-        Err(error.with_key_problem(key_problem))
+        results::decode(self.pipeline, results, effect)
     }
 
     fn lock_keys(&self) -> Vec<&str> {
@@ -165,17 +129,19 @@ impl Watched for Transaction<'_> {
     }
 
     fn is_single(&self) -> bool {
-        let commands = self.pipeline.cmd_iter().map(words_of);
-        commands.filter(|words| !loads_script(words)).count() == 1
+        main_commands(self.pipeline).count() == 1
     }
 
     fn is_read(&self) -> bool {
-        self.pipeline.cmd_iter().all(|command| {
-            let Some(Arg::Simple(name)) = command.args_iter().next() else {
-                return false;
-            };
-            is_read(name)
-        })
+        main_commands(self.pipeline).all(|words| words.first().is_some_and(|name| is_read(name)))
+    }
+
+    fn is_durable(&self) -> bool {
+        self.is_durable
+    }
+
+    fn commands(&self) -> &Pipeline {
+        self.pipeline
     }
 
     fn prepare(&self, requests: &mut Pipeline) {
@@ -221,7 +187,9 @@ impl Watched for Transaction<'_> {
         let broken_fence = fences.position(|(fence, reply)| !is_held(fence, reply));
         // Only the reply to `MULTI` follows the value.
         let stored = &replies[replies.len() - 2];
-        let has_changed = self.expected.is_some_and(|it| !it.is_met_by(stored));
+        let has_changed = self
+            .expected
+            .is_some_and(|it| !it.is_met_by(stored, now_ms));
         broken_fence.or(has_changed.then_some(self.fences.len()))
     }
 
@@ -234,118 +202,6 @@ impl Watched for Transaction<'_> {
             requests.cmd("EXISTS").arg(self.lock_keys());
         }
         requests.cmd("EXEC");
-    }
-}
-
-fn contains_nil(value: &Value) -> bool {
-    match value {
-        Value::Array(values) => values.iter().any(contains_nil),
-        _ => *value == Value::Nil,
-    }
-}
-
-fn key_problem(result: &Value) -> Option<KeyProblem> {
-    match result {
-        Value::ServerError(error) if error.code() == "WRONGTYPE" => Some(KeyProblem::WrongType),
-        _ => None,
-    }
-}
-
-fn describe_first_error(results: &[Value]) -> Option<String> {
-    for (index, result) in results.iter().enumerate() {
-        if let Value::ServerError(error) = result {
-            let number = index + 1;
-            let code = error.code();
-            let details = error.details().unwrap_or("");
-            return Some(format!("command {number} failed: {code} {details}"));
-        }
-    }
-    None
-}
-
-fn words_of(command: &Cmd) -> Vec<&[u8]> {
-    let words = command.args_iter().map(|arg| match arg {
-        Arg::Simple(bytes) => bytes,
-        // The cursor of a scan.
-        _ => b"0",
-    });
-    words.collect()
-}
-
-/// `Pipeline::load_script` adds such a command, which has no key and changes no data.
-fn loads_script(words: &[&[u8]]) -> bool {
-    let [name, subcommand, ..] = words else {
-        return false;
-    };
-    name.eq_ignore_ascii_case(b"SCRIPT") && subcommand.eq_ignore_ascii_case(b"LOAD")
-}
-
-fn first_key(pipeline: &Pipeline) -> Option<&[u8]> {
-    let commands = pipeline.cmd_iter().map(words_of);
-    let mut commands = commands.filter(|words| !loads_script(words));
-    commands.find_map(|words| {
-        let (name, args) = words.split_first()?;
-        keys_of(name, args).first().copied()
-    })
-}
-
-/// Rejects a command that is forbidden, or that uses a key of one of the locks.
-fn check_command(command: &Cmd, fences: &[Fence]) -> Result<()> {
-    let words = words_of(command);
-    if loads_script(&words) {
-        return Ok(());
-    }
-    let Some((name, args)) = words.split_first() else {
-        return Err(Error::invalid("a command in the transaction is empty"));
-    };
-    // Redis compares some command names only up to the first NUL.
-    let name = name.split(|byte| *byte == 0).next().unwrap_or(name);
-    let subcommand = args.first().copied().unwrap_or_default();
-    if name.eq_ignore_ascii_case(b"CLUSTER") && subcommand.eq_ignore_ascii_case(b"FLUSHSLOT") {
-        let message = "CLUSTER FLUSHSLOT is not allowed in a transaction";
-        return Err(Error::invalid(message));
-    }
-    if let Some(forbidden) = FORBIDDEN
-        .split(' ')
-        .find(|other| name.eq_ignore_ascii_case(other.as_bytes()))
-    {
-        return Err(Error::invalid(format!(
-            "{forbidden} is not allowed in a transaction"
-        )));
-    }
-
-    let used = keys_of(name, args);
-    let mut reserved = fences.iter().flat_map(|fence| fence.keys.all());
-    if let Some(key) = reserved.find(|key| used.contains(&key.as_bytes())) {
-        let message = format!("the transaction uses the key {key:?}, which stores the lock itself");
-        return Err(Error::invalid(message)
-            .with_hint("name the lock differently from its data, such as lock:{stock} for stock"));
-    }
-    Ok(())
-}
-
-/// Feeds received replies to `Pipeline::query`, which alone knows the ignored commands.
-struct Replay(Vec<Value>);
-
-impl ConnectionLike for Replay {
-    fn req_packed_commands(&mut self, _: &[u8], _: usize, _: usize) -> RedisResult<Vec<Value>> {
-        Ok(std::mem::take(&mut self.0))
-    }
-
-    fn req_packed_command(&mut self, _: &[u8]) -> RedisResult<Value> {
-        unreachable!("a pipeline sends its commands together")
-    }
-
-    fn get_db(&self) -> i64 {
-        0
-    }
-
-    fn check_connection(&mut self) -> bool {
-        true
-    }
-
-    fn is_open(&self) -> bool {
-        true
     }
 }
 

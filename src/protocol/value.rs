@@ -5,7 +5,7 @@
 
 use std::iter;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use redis::{FromRedisValue, ParsingError, Pipeline, Value};
 
@@ -138,21 +138,18 @@ pub(crate) struct Store {
 impl Store {
     /// Returns how many bytes of the value it sends.
     pub(crate) fn sent_len(&self) -> usize {
-        self.edit(self.may_be_missing()).middle.len()
-    }
-
-    fn may_be_missing(&self) -> bool {
-        self.expected.as_ref().is_some_and(Expected::may_be_missing)
+        self.edit().middle.len()
     }
 
     /// The script compares the old value first, so it can take the unchanged ends from there. The
-    /// exception is a write with a new expiry, which goes ahead even if that value
-    /// `may_be_missing`.
-    fn edit(&self, may_be_missing: bool) -> Edit<'_> {
+    /// exception is a write with a new expiry, which goes ahead even if that value has expired.
+    fn edit(&self) -> Edit<'_> {
         let Change::Set { json, expiry } = &self.change else {
             return Edit::default();
         };
-        let may_recreate = may_be_missing && matches!(expiry, Expiry::After(_));
+        let may_expire_from = self.expected.as_ref().and_then(|it| it.may_expire_from);
+        let is_expiring = may_expire_from.is_some_and(|at| Instant::now() >= at);
+        let may_recreate = is_expiring && matches!(expiry, Expiry::After(_));
         let old = self.expected.as_ref().and_then(|it| it.data.as_ref());
         match old {
             Some(old) if !may_recreate => Edit::between(old, json),
@@ -247,16 +244,13 @@ impl Command for Store {
             .arg(client)
             .arg(self.place)
             .optional_arg(self.after)
-            .arg(self.releases);
-        // This depends on the time, so the edit and the script must get the same answer.
-        let may_be_missing = self.may_be_missing();
-        let call = call
+            .arg(self.releases)
             .optional_arg(self.expected.as_ref().map(digest))
-            .arg(may_be_missing);
+            .optional_arg(self.expected.as_ref().and_then(|it| it.expires_at_ms));
         let Change::Set { expiry, .. } = &self.change else {
             return call;
         };
-        let edit = self.edit(may_be_missing);
+        let edit = self.edit();
         call.arg(edit.prefix_len)
             .arg(edit.middle)
             .arg(edit.suffix_len)
@@ -297,11 +291,13 @@ fn digest(expected: &Expected) -> String {
 pub(crate) fn only_if(expected: &Expected, write: &Pipeline) -> Pipeline {
     const SCRIPT: &str = "local old = redis.pcall('GET', KEYS[1]) \
         local is_same = type(old) == 'string' and redis.sha1hex(old) == ARGV[1] \
-        if not (is_same or (not old and ARGV[2] == '1')) then return 0 end \
+        local time = redis.call('TIME') \
+        local may_be_gone = ARGV[1] == '' or time[1] * 1000 + time[2] / 1000 >= tonumber(ARGV[2]) \
+        if not (is_same or (not old and may_be_gone)) then return 0 end \
         redis.call((table.unpack or unpack)(ARGV, 3)) return 1";
     let mut pipeline = redis::pipe();
     pipeline.cmd("EVAL").arg((SCRIPT, 1, &*expected.key));
-    pipeline.arg((digest(expected), expected.may_be_missing()));
+    pipeline.arg((digest(expected), expected.expires_at_ms.unwrap_or(u64::MAX)));
     for arg in write.cmd_iter().flat_map(redis::Cmd::args_iter) {
         if let redis::Arg::Simple(bytes) = arg {
             pipeline.arg(bytes);

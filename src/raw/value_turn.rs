@@ -122,8 +122,14 @@ impl Reading {
             None if self.value.pttl >= 0 => (self.value.pttl, self.as_of),
             None => (NO_EXPIRY, now),
         };
-        let data = Some(data);
-        let value = StoredValue { pttl, data };
+        // This is about when the store arrives. If it is later, so that an expiry passes for a
+        // deletion, the next update merely fails with `Changed`.
+        let read_at_ms = self.value.read_at_ms + as_of.since(self.as_of).as_millis() as u64;
+        let value = StoredValue {
+            pttl,
+            read_at_ms,
+            data: Some(data),
+        };
         Self { value, as_of }
     }
 
@@ -260,7 +266,11 @@ mod tests {
     use super::*;
 
     fn reading(pttl: i64) -> Reading {
-        let value = StoredValue { pttl, data: None };
+        let value = StoredValue {
+            pttl,
+            read_at_ms: 0,
+            data: None,
+        };
         let as_of = BootTime::from_nanos(1);
         Reading { value, as_of }
     }

@@ -59,6 +59,13 @@ pub(crate) trait Watched {
     /// Whether the commands would be just as atomic if the server rejected the `MULTI`.
     fn is_single(&self) -> bool;
 
+    /// Whether the caller may rely on the results for good, so that they have to wait if the server
+    /// has stalled and may have been replaced.
+    fn is_durable(&self) -> bool;
+
+    /// Returns the application's commands alone.
+    fn commands(&self) -> &redis::Pipeline;
+
     /// Appends the first round trip, which watches and reads the conditions, and ends with `MULTI`.
     fn prepare(&self, requests: &mut redis::Pipeline);
 

@@ -211,6 +211,148 @@ fn keys_choose_the_shard_of_a_cluster() -> TestResult {
 }
 
 #[test]
+fn full_server_answers_a_read_and_a_deletion() -> TestResult {
+    let (server, client) = start();
+    server.query::<()>("CONFIG SET maxmemory 1");
+    assert_eq!(get(&client)?, 1);
+    let ((_, keys),): ((u64, Vec<String>),) = client.query(pipe().cmd("SCAN").arg(0))?;
+    assert_eq!(keys, ["warm"]);
+    let refused = client.query_with::<()>(Wait::immediate(), pipe().incr("warm", 1));
+    assert!(!assert_err(refused, ErrorKind::OutOfMemory).is_indeterminate());
+    assert_eq!(client.query::<(u32,)>(pipe().del("warm"))?, (1,));
+    Ok(())
+}
+
+#[test]
+fn read_needs_no_other_permission_even_with_a_replica() -> TestResult {
+    let primary = Server::start_with(["--repl-diskless-sync-delay", "0"])?;
+    let _replica = Server::start_with(["--replicaof", "127.0.0.1", &primary.port().to_string()])?;
+    wait_for_replicas(&primary, 1);
+    primary.query::<()>("ACL SETUSER reader on >pw ~* +get +pfcount +srandmember +scan");
+    let client = Client::open(format!("redis://reader:pw@127.0.0.1:{}", primary.port()))?;
+    for (name, argument) in [
+        ("GET", "a"),
+        ("PFCOUNT", "a"),
+        ("SRANDMEMBER", "a"),
+        ("SCAN", "0"),
+    ] {
+        client.query::<()>(pipe().cmd(name).arg(argument))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn blocking_command_is_refused_with_the_form_that_works() {
+    let (server, client) = start();
+    server.proxy.reset_counts();
+    for (command, advice) in [
+        ("blpop jobs 5", "use LPOP"),
+        ("BZMPOP 5 1 jobs MIN", "use ZMPOP"),
+        ("XREAD COUNT 1 block 5 STREAMS jobs $", "without BLOCK"),
+        (
+            "XREADGROUP GROUP g c BLOCK 5 STREAMS jobs >",
+            "without BLOCK",
+        ),
+    ] {
+        let mut words = command.split(' ');
+        let mut pipeline = pipe();
+        pipeline
+            .cmd(words.next().unwrap())
+            .arg(words.collect::<Vec<_>>());
+        let error = assert_err(client.query::<()>(&pipeline), InvalidOptions);
+        assert!(error.message().contains(advice), "{error}");
+    }
+    assert_eq!(server.proxy.round_trips(), 0);
+    let stream_called_block = ["STREAMS", "block", "0"];
+    client
+        .query::<()>(pipe().cmd("XREAD").arg(&stream_called_block))
+        .unwrap();
+}
+
+#[test]
+fn error_of_a_lone_script_says_what_may_have_happened() {
+    let (_server, client) = start();
+    let script = Script::new("return redis.error_reply('BUSY sold out')");
+    let missing = client.query::<()>(pipe().invoke_script(&script.key("a")));
+    let missing = assert_err(missing, ErrorKind::Command);
+    assert!(!missing.is_indeterminate() && missing.hint().unwrap().contains("load_script"));
+
+    let own = client.query::<()>(pipe().load_script(&script).invoke_script(&script.key("a")));
+    let own = assert_err(own, ErrorKind::Command);
+    assert!(own.is_indeterminate() && own.message().contains("BUSY sold out"));
+    assert!(!own.message().contains("committed"), "{own}");
+}
+
+#[rstest]
+#[case::killed(Server::kill)]
+#[ignore = "long level"]
+#[case::frozen(Server::pause)]
+fn timeout_ends_a_query_in_an_outage(
+    #[case] fault: fn(&Server) -> Result<()>,
+    #[values("GET", "INCR")] command: &str,
+) -> TestResult {
+    let server = Server::start()?;
+    let client = Client::connect(server.url())?;
+    run_script(&client, b"warm")?;
+    fault(&server)?;
+    let query = || client.query_with::<()>(ms(500), pipe().cmd(command).arg("count"));
+    let (elapsed, result) = timed(query);
+    assert!(!assert_err(result, Unavailable).is_indeterminate());
+    assert_within(elapsed, secs(2), "the query");
+    Ok(())
+}
+
+#[test]
+fn max_wait_and_a_token_end_the_retries() -> TestResult {
+    let server = Server::start()?;
+    server.kill()?;
+    let builder = || Client::builder().url(server.url());
+    let limited = builder().max_wait(ms(100)).build()?;
+    let (elapsed, result) = timed(|| get(&limited));
+    assert_err(result, Unavailable);
+    assert_within(elapsed, secs(2), "the query");
+
+    let token = CancellationToken::new();
+    token.cancel();
+    let wait = Wait::default().cancelled_by(&token);
+    let result = builder().build()?.query_with::<()>(wait, pipe().get("a"));
+    assert_err(result, Cancelled);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long level"]
+fn timeout_does_not_abandon_a_write_that_has_been_sent() -> TestResult {
+    let (server, client) = start();
+    server
+        .proxy
+        .once(named("EXEC"), Action::DelayReply(secs(4)));
+    let (count,): (u32,) = client.query_with(secs(2), pipe().incr("count", 1))?;
+    assert_eq!(count, 1);
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "long level"]
+fn idle_client_frees_the_buffer_of_a_large_reply() {
+    isolated(|| -> TestResult {
+        let resident_mb = || -> usize {
+            let status = std::fs::read_to_string("/proc/self/status").unwrap();
+            let mut words = status.split_once("VmRSS:").unwrap().1.split_whitespace();
+            words.next().unwrap().parse::<usize>().unwrap() >> 10
+        };
+        let server = Server::start()?;
+        server.query::<()>("SETRANGE large 100000000 x");
+        let client = client_with_long_timeouts(Client::builder().url(server.url()));
+        let before = resident_mb();
+        client.query::<()>(pipe().get("large"))?;
+        assert!(resident_mb() < before + 50);
+        Ok(())
+    });
+}
+
+#[test]
 fn redlock_is_unsupported() -> TestResult {
     let client = Client::builder().redlock(["redis://127.0.0.1:1"]).build()?;
     assert_err(client.query::<()>(pipe().get("a")), Unsupported);

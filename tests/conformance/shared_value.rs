@@ -230,7 +230,7 @@ fn only_a_change_is_written(servers: impl Topology) -> TestResult {
     stock.update(|stock| stock.available = 2)?;
     assert_eq!(
         stored(&servers).unwrap(),
-        r#"{"available":2,"origin":"Assam"}"#
+        r#"{"origin":"Assam","available":2}"#
     );
     Ok(())
 }

@@ -8,7 +8,7 @@
 //!
 //! | Write | Repeated if it may have run | Retried for | Last attempt |
 //! |---|---|---|---|
-//! | A transaction | Only if it is a read | `max_outage` | Before the limit |
+//! | A transaction | Only if it is a read | `max_outage`, or until a query's timeout | Before the limit |
 //! | A job's outcome | Yes | One TTL, up to [`MAX_CONFIRM_TIME`] | At the limit |
 //! | A shared value that has not been written | Yes, as in the next row | `max_outage` | At the limit |
 //! | A shared value that may have been | Yes, to find its receipt | The same, but only for the rest of the lease or one I/O timeout | Before the limit |
@@ -29,9 +29,12 @@ use crate::raw::client::ClientInner;
 #[cfg(feature = "serde")]
 use crate::raw::lease::LeaseState;
 use crate::raw::lease::{Lease, LeaseContext};
-use crate::timing::{Backoff, MAX_CONFIRM_TIME, POLL_INTERVAL, RETRY_DELAY};
+use crate::timing::{Backoff, MAX_CONFIRM_TIME, MAX_OVERRUN, POLL_INTERVAL, RETRY_DELAY};
+#[cfg(feature = "serde")]
+use crate::transport::Budget;
 use crate::transport::{Commit, Failure, RoundTrips, Watched};
 use crate::util::signal::Signal;
+use crate::wait::Wait;
 
 /// Commits `pipeline` only if all `leases` are still held. There must be at least one.
 ///
@@ -58,8 +61,12 @@ pub(crate) fn transaction_if<T: FromRedisValue>(
     first.delay_error(result.map_err(|error| error.or_about(first.subject())))
 }
 
-/// Commits `pipeline` without a lock.
-pub(crate) fn query<T: FromRedisValue>(client: &ClientInner, pipeline: &Pipeline) -> Result<T> {
+/// Commits `pipeline` without a lock. `wait` limits the retries.
+pub(crate) fn query<T: FromRedisValue>(
+    client: &ClientInner,
+    wait: &Wait,
+    pipeline: &Pipeline,
+) -> Result<T> {
     client.check_not_forked()?;
     let transaction = Transaction::unfenced(&client.settings.namespace, pipeline)?;
     // One shard's answer to `KEYS` or `DBSIZE` would pass for that of the whole cluster.
@@ -68,9 +75,41 @@ pub(crate) fn query<T: FromRedisValue>(client: &ClientInner, pipeline: &Pipeline
         return Err(Error::invalid(message));
     }
     let context = &client.context;
-    let max_outage = client.settings.defaults.lease.max_outage();
-    let result = commit(&client.backend, context, &[], &transaction, max_outage);
+    let patience = Patience {
+        max_outage: client.settings.defaults.lease.max_outage(),
+        timeout_at: wait.deadline(Instant::now(), client.settings.max_wait),
+        interruption: wait.cancellation.as_ref().map(|token| &*token.0),
+    };
+    let result = commit(&client.backend, context, &[], &transaction, patience);
     context.exit.delay_error(result)
+}
+
+/// Makes one attempt at the reads of `pipeline`, for a caller that knows that they may be stale.
+#[cfg(feature = "serde")]
+pub(crate) fn snapshot<T: FromRedisValue>(
+    client: &ClientInner,
+    pipeline: &Pipeline,
+    budget: Budget,
+) -> Result<T> {
+    let mut transaction = Transaction::unfenced(&client.settings.namespace, pipeline)?;
+    transaction.is_durable = false;
+    let primaries = client.backend.primaries()?;
+    match primaries.transact(&transaction, RoundTrips::One, budget)? {
+        Commit::Committed(results) => transaction.decode(results),
+        _ => Err(Error::new(
+            ErrorKind::Script,
+            "the server has aborted a read",
+        )),
+    }
+}
+
+/// What ends the retries of a transaction, besides the cancellation of its client.
+struct Patience<'a> {
+    max_outage: Duration,
+    /// The caller's own limit.
+    timeout_at: Option<Instant>,
+    /// The end of the lease, or a query's cancellation token.
+    interruption: Option<&'a Signal>,
 }
 
 fn commit_fenced<T: FromRedisValue>(
@@ -86,8 +125,12 @@ fn commit_fenced<T: FromRedisValue>(
     let mut transaction = Transaction::fenced(fences.collect(), pipeline)?;
     transaction.expected = expected;
     let backend = first.backend()?;
-    let max_outage = first.policy().max_outage();
-    commit(&backend, &first.context, leases, &transaction, max_outage)
+    let patience = Patience {
+        max_outage: first.policy().max_outage(),
+        timeout_at: None,
+        interruption: Some(&first.ended),
+    };
+    commit(&backend, &first.context, leases, &transaction, patience)
 }
 
 /// `leases` are those of the transaction's fences.
@@ -96,18 +139,30 @@ fn commit<T: FromRedisValue>(
     context: &LeaseContext,
     leases: &[&Lease],
     transaction: &Transaction,
-    max_outage: Duration,
+    patience: Patience,
 ) -> Result<T> {
+    let Patience {
+        max_outage,
+        timeout_at,
+        interruption,
+    } = patience;
     let primaries = backend.primaries().map_err(|_| {
         let message = "Redlock does not support transactions";
         Error::new(ErrorKind::Unsupported, message).with_hint("use fencing tokens")
     })?;
-    let ended = leases.first().map(|lease| &*lease.state.ended);
-    let mut retries = Retries::interruptible(context, ended, max_outage);
+    let mut retries = Retries::interruptible(context, interruption, max_outage);
+    retries.give_up_at = timeout_at.into_iter().fold(retries.give_up_at, Ord::min);
+    // A caller that has no time to wait gets one whole attempt.
+    let cutoff = timeout_at.filter(|at| *at > Instant::now());
+    let cutoff = cutoff.and_then(|at| at.checked_add(MAX_OVERRUN));
     let mut last_error: Option<Error> = None;
     let mut has_aborted = false;
     loop {
         leases.iter().try_for_each(|lease| lease.check_promptly())?;
+        if last_error.is_some() && interruption.is_some_and(Signal::is_sent) && leases.is_empty() {
+            let message = "the query was cancelled during an outage";
+            return Err(Error::new(ErrorKind::Cancelled, message));
+        }
         if let Some(error) = &last_error
             && !retries.has_time_at(Instant::now())
         {
@@ -115,7 +170,10 @@ fn commit<T: FromRedisValue>(
         }
         // Giving up on the `EXEC` of a write ends the leases, so it is awaited while they last.
         let remaining = leases.iter().map(|lease| lease.remaining());
-        let await_until = Instant::now() + remaining.fold(max_outage, Ord::min);
+        let mut await_until = Instant::now() + remaining.fold(max_outage, Ord::min);
+        if transaction.is_read() {
+            await_until = cutoff.into_iter().fold(await_until, Ord::min);
+        }
         let timeout = || {
             if context.is_cancelled() {
                 return Duration::ZERO;
@@ -128,7 +186,8 @@ fn commit<T: FromRedisValue>(
         } else {
             RoundTrips::Two(&timeout)
         };
-        let failure = match primaries.transact(transaction, round_trips, backend.budget()) {
+        let budget = backend.budget().capped_at(cutoff);
+        let failure = match primaries.transact(transaction, round_trips, budget) {
             Ok(Commit::Committed(results)) => return transaction.decode(results),
             Ok(Commit::Unmet(index)) if let Some(lease) = leases.get(index) => {
                 return Err(lease.state.lose(LossReason::Revoked));
@@ -253,8 +312,8 @@ fn confirm(
 pub(super) struct Retries<'a> {
     /// The client whose cancellation fails a pause.
     context: Option<&'a LeaseContext>,
-    /// The end of the lease, which cuts a pause short.
-    ended: Option<&'a Signal>,
+    /// Cuts a pause short, such as the end of the lease.
+    interruption: Option<&'a Signal>,
     backoff: Backoff,
     pub(super) give_up_at: Instant,
 }
@@ -269,12 +328,12 @@ impl<'a> Retries<'a> {
 
     fn interruptible(
         context: &'a LeaseContext,
-        ended: Option<&'a Signal>,
+        interruption: Option<&'a Signal>,
         limit: Duration,
     ) -> Self {
         Self {
             context: Some(context),
-            ended,
+            interruption,
             backoff: Backoff::new(RETRY_DELAY, POLL_INTERVAL),
             give_up_at: Instant::now() + limit,
         }
@@ -285,7 +344,7 @@ impl<'a> Retries<'a> {
     fn uninterruptible(give_up_at: Instant) -> Self {
         Self {
             context: None,
-            ended: None,
+            interruption: None,
             backoff: Backoff::new(RETRY_DELAY, RETRY_DELAY),
             give_up_at,
         }
@@ -313,7 +372,7 @@ impl<'a> Retries<'a> {
             return Ok(());
         };
         let cancellations = context.cancellations().map(|signal| &**signal);
-        let signals: Vec<_> = cancellations.chain(self.ended).collect();
+        let signals: Vec<_> = cancellations.chain(self.interruption).collect();
         Signal::wait_for_any(&signals, until);
         if context.is_cancelled() {
             let message = "the transaction was cancelled during an outage";

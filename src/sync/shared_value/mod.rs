@@ -1,7 +1,6 @@
 //! A value in Redis, together with the lock that protects it.
 
 mod json;
-mod limits;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -20,7 +19,7 @@ use crate::protocol::{
     Change, Expected, Expiry, Keys, LockKind, MAX_INLINE_LEN, MUTEX_PREFIX_LEN, StoredValue,
     ValueSpec, check_not_a_mutex, only_if,
 };
-use crate::raw::{Queueing, RawGuard, RawLock, Reading, transaction, transaction_if};
+use crate::raw::{Queueing, RawGuard, RawLock, Reading, snapshot, transaction, transaction_if};
 use crate::transport::Budget;
 use crate::util::clock::BootTime;
 use crate::wait::Wait;
@@ -81,17 +80,20 @@ use crate::{ClientBuilder, Mutex};
 /// old value then writes nothing, and fails with [`ErrorKind::Changed`]. Repeat it, as the example of
 /// [`update`](Self::update) does, and it sees the new one.
 ///
-/// If a value with a TTL is deleted, that looks like its expiry. The update then returns `Ok`, and
-/// the value stays deleted. With [`with_expiry`](Self::with_expiry), it fails with `Changed` instead,
-/// unless the value was about to expire.
+/// A deletion counts as such a change. But if the value has a TTL that the update would keep, the
+/// update counts as having come just before, so it returns `Ok`, and the value stays deleted.
 ///
 /// # Changing the type
 ///
-/// During a deploy, two versions of your program share the value. An update keeps the fields of the
-/// outermost object that `T` lacks, byte for byte, unless the new value is not an object.
-/// [`set`](Self::set) replaces them too. If a nested object has such a field, the update fails with
-/// [`ErrorKind::InvalidData`] before it calls your closure. A field with both `skip_deserializing`
-/// and `skip_serializing_if` looks like one that `T` lacks.
+/// During a deploy, two versions of your program share the value, and an update erases nothing that
+/// only the other one knows. It edits the outermost object: the fields keep their order, and those
+/// that your closure has not changed keep their bytes. That includes the fields that `T` lacks, and
+/// a variant that `#[serde(other)]` stands in for. [`set`](Self::set) replaces everything, and so
+/// does a new value that is not an object.
+///
+/// If such a field or variant lies deeper, the update fails with [`ErrorKind::InvalidData`] before
+/// it calls your closure. A field with both `skip_deserializing` and `skip_serializing_if` looks
+/// like one that `T` lacks.
 ///
 /// | To | Do this |
 /// |---|---|
@@ -99,15 +101,9 @@ use crate::{ClientBuilder, Mutex};
 /// | Rename a field | Keep its stored name with `#[serde(rename)]`. With an `alias`, the old version can store both names, which the new one cannot read. |
 /// | Remove a field | Give it `#[serde(default)]` in every version, and then `#[serde(skip_serializing)]`. Delete it once every process skips it, and an update has since changed every value. |
 ///
-/// In some places, Serde does not report what it ignores, so an update drops unknown data there:
-///
-/// - inside an enum with `#[serde(tag)]` or `#[serde(untagged)]`,
-/// - in a struct that has a `#[serde(flatten)]` field, and inside that field,
-/// - in a variant that `#[serde(other)]` stands in for.
-///
-/// `#[serde(deny_unknown_fields)]` on such an enum makes the update fail instead. To carry data
-/// that you do not parse, declare a field of the type `Box<serde_json::value::RawValue>`. A
-/// `serde_json::Value` would round a number that does not fit in 64 bits.
+/// To carry nested data that you do not parse, declare a field of the type `serde_json::Value`,
+/// which rounds a number that does not fit in 64 bits. A `Box<serde_json::value::RawValue>` does
+/// not, but Serde cannot read one inside a tagged, untagged or flattened type.
 ///
 /// # Examples
 ///
@@ -176,8 +172,9 @@ impl<T> SharedValue<T> {
     /// each update store the current time in it.
     ///
     /// Once the value has expired, it reads as `T::default()` again. If it expires in the middle of
-    /// an update, the update still writes its result, with the new expiry. So it does if the key is
-    /// deleted within one [I/O timeout](ClientBuilder::io_timeout) of its expiry.
+    /// an update, the update still writes its result, with the new expiry. A deletion makes it
+    /// fail with [`ErrorKind::Changed`] instead, unless the value would have expired by the time
+    /// that the write arrives.
     ///
     /// Without this option, a write preserves any expiry that the value already has.
     ///
@@ -236,13 +233,12 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///   update.
     /// - [`ErrorKind::Changed`] if [another writer](Self#other-writers) has changed the value, or
     ///   an earlier update of the same [turn](Self#a-hot-value) has failed.
-    /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or has a nested field that `T`
-    ///   [lacks](Self#changing-the-type).
+    /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or has a nested field or variant
+    ///   that `T` [lacks](Self#changing-the-type).
     /// - [`ErrorKind::InvalidData`] if the new value is [too large or too deep](Self#storage). One
     ///   with more than 512 levels is leaked, because dropping it could overflow the stack.
     /// - [`ErrorKind::InvalidData`] if the new value could not be read back from JSON. For example,
-    ///   a NaN becomes `null`, which is not a valid `f64`. In an `Option<f64>`, a NaN causes no
-    ///   error and reads back as `None`.
+    ///   JSON has no NaN and no infinity.
     /// - [`ErrorKind::KeyConflict`] if the key holds a mutex, or something other than a string.
     /// - [`ErrorKind::Unsupported`] on Redlock, or behind a
     ///   [proxy](crate::guide::servers#proxies) that ignores hash tags or breaks a transaction that
@@ -494,22 +490,13 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         Ok(guard)
     }
 
-    /// Returns how soon a value that expires in `left` counts as expired if it is gone.
-    ///
-    /// The server cannot tell an expiry from a `DEL`. Without [`with_expiry`](Self::with_expiry),
-    /// the write is skipped after either. With it, the write would undo a `DEL`, so it goes ahead
-    /// only if the value may have expired by the time that it arrives.
-    fn time_until_expiry_counts(&self, left: Duration) -> Duration {
-        match self.expiry {
-            Some(_) => left.saturating_sub(self.raw.client.backend.config.timeouts.io),
-            None => Duration::ZERO,
-        }
-    }
-
     fn get_within(&self, budget: Budget) -> Result<T> {
-        let primaries = self.raw.client.backend.primaries();
-        match primaries.and_then(|primaries| primaries.get(&self.key, budget)) {
-            Ok(stored) => {
+        match snapshot::<(Option<Vec<u8>>,)>(
+            &self.raw.client,
+            redis::pipe().get(&*self.key),
+            budget,
+        ) {
+            Ok((stored,)) => {
                 // This read has no TTL to tell the two apart, but it fails for either.
                 self.check_not_a_mutex(stored.as_deref()).map_err(|error| {
                     error
@@ -518,10 +505,10 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
                 })?;
                 self.named(json::decode(stored.as_deref()))
             }
-            Err(failure) if failure.error.kind() == ErrorKind::KeyConflict => {
+            Err(error) if error.key_problem() == Some(KeyProblem::WrongType) => {
                 Err(self.not_a_string())
             }
-            Err(failure) => Err(failure.error.for_lock(self.name())),
+            Err(error) => Err(error.for_lock(self.name())),
         }
     }
 
@@ -530,15 +517,21 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     fn read_fenced(&self, guard: &RawGuard) -> Result<Reading> {
         let as_of = self.now();
         let mut read = redis::pipe();
-        read.get(&*self.key).pttl(&*self.key);
-        let (data, pttl): (Option<Vec<u8>>, _) = match transaction(&[guard.lease()], &read) {
-            Err(error) if error.key_problem() == Some(KeyProblem::WrongType) => {
-                return Err(self.not_a_string());
-            }
-            result => result?,
-        };
+        read.cmd("TIME").pttl(&*self.key).get(&*self.key);
+        let (time, pttl, data): ((u64, u64), _, Option<Vec<u8>>) =
+            match transaction(&[guard.lease()], &read) {
+                Err(error) if error.key_problem() == Some(KeyProblem::WrongType) => {
+                    return Err(self.not_a_string());
+                }
+                result => result?,
+            };
         let data = Some(Arc::new(data.unwrap_or_default()));
-        let value = StoredValue { pttl, data };
+        let read_at_ms = time.0 * 1000 + time.1 / 1000;
+        let value = StoredValue {
+            pttl,
+            read_at_ms,
+            data,
+        };
         Ok(Reading { value, as_of })
     }
 
@@ -553,19 +546,27 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         if old.value.pttl >= 0 {
             self.check_not_a_mutex(stored)?;
         }
-        let mut draft = self.named(Draft::open(stored))?;
-        let output = f(&mut draft.value)?;
-        Ok((output, self.named(draft.finish())?))
+        let (mut value, draft) = self.named(Draft::open(stored))?;
+        let output = f(&mut value)?;
+        Ok((output, self.named(draft.finish(value))?))
     }
 
     /// Writes `json` if the key still has the `old` value, and gives up the lock.
     fn replace(&self, guard: RawGuard, old: &Reading, json: Vec<u8>) -> Result<()> {
         let now = self.now();
         let left = old.time_left(now);
+        let io_timeout = self.raw.client.backend.config.timeouts.io;
+        // Without a new expiry, the write is skipped if the value is gone. That undoes no deletion,
+        // so it does not matter when the value would have expired.
+        let expires_at_ms = old
+            .value
+            .expires_at_ms()
+            .map(|at| self.expiry.map_or(0, |_| at));
         let expected = Expected {
             key: self.key.clone(),
             data: old.data().cloned(),
-            may_expire_from: left.map(|left| Instant::now() + self.time_until_expiry_counts(left)),
+            expires_at_ms,
+            may_expire_from: left.map(|left| Instant::now() + left.saturating_sub(io_timeout)),
         };
         let json = Arc::new(json);
         let new = old.replaced(json.clone(), self.expiry, now);
@@ -595,7 +596,10 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         // This change has to follow the earlier ones, but does not depend on their success.
         let _ = guard.catch_up();
         let granted = guard.take_reading()?.map(|reading| reading.value);
-        if let Some(StoredValue { pttl: 0.., data }) = &granted {
+        if let Some(StoredValue {
+            pttl: 0.., data, ..
+        }) = &granted
+        {
             self.check_not_a_mutex(data.as_deref().map(Vec::as_slice))?;
         }
         if change.fits_in_script(None) {

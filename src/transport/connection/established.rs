@@ -364,6 +364,13 @@ impl Connection {
         }
     }
 
+    /// Frees the memory that a large reply has taken. Call this only between requests.
+    pub(crate) fn free_buffer(&mut self) {
+        if self.abandoned.is_empty() && !self.awaits_role {
+            self.socket.free_buffer();
+        }
+    }
+
     /// Leaves the socket inside the `MULTI` of `transaction`, for a commit that may follow.
     pub(crate) fn leave_open(&mut self, transaction: OpenTransaction) {
         self.open_transaction = Some(transaction);

@@ -20,7 +20,7 @@ use rustix::io::Errno;
 
 use super::resolver::Peer;
 
-/// The most memory that a socket keeps for its output after a large request.
+/// The most memory that a socket keeps for each direction after a large request or reply.
 const MAX_IDLE_BUFFER: usize = 64 << 10;
 
 /// A connection to a server, before any authentication.
@@ -51,6 +51,15 @@ impl Socket {
     pub(super) fn recv(&mut self, timeout: Duration) -> RedisResult<Value> {
         self.transport.stream().timeout = timeout;
         self.parser.parse_value(&mut self.transport)
+    }
+
+    /// Replaces the parser if it may have grown, because it never shrinks. No reply may be due.
+    pub(super) fn free_buffer(&mut self) {
+        let stream = self.transport.stream();
+        if stream.received_len > MAX_IDLE_BUFFER {
+            stream.received_len = 0;
+            self.parser = Parser::new();
+        }
     }
 
     /// Whether bytes or a hangup have arrived. This does not wait.
@@ -103,6 +112,8 @@ pub(crate) struct Stream {
     unsent: VecDeque<u8>,
     pub(super) timeout: Duration,
     received_at: Instant,
+    /// How many bytes the current parser has been given.
+    received_len: usize,
 }
 
 impl Stream {
@@ -112,6 +123,7 @@ impl Stream {
             unsent: VecDeque::new(),
             timeout: Duration::ZERO,
             received_at: Instant::now(),
+            received_len: 0,
         }
     }
 
@@ -155,6 +167,8 @@ impl Read for Stream {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => sent?,
                 result => {
                     self.received_at = Instant::now();
+                    let count = *result.as_ref().unwrap_or(&0);
+                    self.received_len = self.received_len.saturating_add(count);
                     return result;
                 }
             }

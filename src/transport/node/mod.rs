@@ -32,8 +32,6 @@ mod blocking;
 mod confirmation;
 mod direct;
 mod exchange;
-#[cfg(feature = "serde")]
-mod get;
 mod hold;
 mod listener;
 mod lookup;
@@ -61,8 +59,6 @@ use redis::{ConnectionInfo, Value};
 
 pub(crate) use self::blocking::BlockingConnection;
 pub(super) use self::direct::send_all;
-#[cfg(feature = "serde")]
-pub(super) use self::get::Get;
 pub(crate) use self::hold::{Hold, Outlook};
 pub(crate) use self::listener::Subscriber;
 pub(super) use self::multiplexer::InFlight;

@@ -23,8 +23,6 @@ use super::budget::Budget;
 use super::command::{Command, KeyGroup, PrimaryCheck, Watched};
 use super::config::Config;
 use super::failure::Failure;
-#[cfg(feature = "serde")]
-use super::node::Get;
 use super::node::{Commit, Node, PendingReply, Pipeline, RoundTrips};
 use crate::error::{Delivery, Result};
 use crate::util::slot::slot_of;
@@ -82,19 +80,9 @@ impl Primaries {
         budget: Budget,
     ) -> Result<Commit, Failure> {
         let route = self.route(transaction.keys().routing_key(), Routing::DEFAULT, budget)?;
-        route.follow(budget, |node, _| {
-            let reply = node.transact(transaction, round_trips, budget)?;
-            reply.confirm(transaction, &node.replicas, &round_trips)
-        })
-    }
-
-    /// Reads the string at `key`, without a fence.
-    #[cfg(feature = "serde")]
-    pub(crate) fn get(&self, key: &str, budget: Budget) -> Result<Option<Vec<u8>>, Failure> {
-        let route = self.route(key.as_bytes(), Routing::DEFAULT, budget)?;
         route.follow(budget, |node, addressing| {
-            let reply = node.get(addressing, key, budget)?;
-            reply.confirm(&Get, &node.replicas, &budget)
+            let reply = node.transact(transaction, addressing, round_trips, budget)?;
+            reply.confirm(transaction, &node.replicas, &round_trips)
         })
     }
 

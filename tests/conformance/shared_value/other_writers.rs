@@ -165,39 +165,56 @@ fn write_between_the_two_halves_of_a_transaction_survives() -> TestResult {
     Ok(())
 }
 
+/// Calls `update` with a key that is about to expire, until its grant has come before that.
+fn update_expiring(
+    servers: &Standalone,
+    text: &str,
+    update: impl Fn(&SharedValue<String>) -> Result<String>,
+) -> Result<(String, String)> {
+    let value = value::<String>(servers).with_expiry(HOUR);
+    let mut left_ms = 50;
+    loop {
+        value.set(&text.into())?;
+        servers.query::<()>(&format!("PEXPIRE stock {left_ms}"));
+        let written = update(&value)?;
+        if written.starts_with(text) {
+            return Ok((written, value.get()?));
+        }
+        left_ms *= 2;
+    }
+}
+
 #[rstest]
 fn value_with_an_expiry_is_written_although_it_expires_meanwhile(
-    #[values(String::from("x"), long_text())] text: String,
+    #[values(1, 1000, 16 << 10)] len: usize,
 ) -> TestResult {
     let servers = Standalone::start();
-    let value = value::<String>(&servers).with_expiry(HOUR);
-    value.set(&text)?;
-    // This is within the client's I/O timeout.
-    servers.query::<()>("EXPIRE stock 10");
-    let written = value.update(|text| {
-        assert!(!text.is_empty());
-        servers.query::<()>("EXPIRE stock 0");
-        text.push('y');
-        text.clone()
+    let (written, stored) = update_expiring(&servers, &"x".repeat(len), |value| {
+        value.update(|text| {
+            eventually("the value expires", || !servers.exists(NAME));
+            text.push('y');
+            text.clone()
+        })
     })?;
-    assert_eq!(value.get()?, written);
+    assert_eq!(stored, written);
     Ok(())
 }
 
-#[test]
-fn delayed_grant_does_not_make_an_expiry_look_like_a_deletion() -> TestResult {
+/// The expiry is within the I/O timeout, so only the server can tell that it has not come.
+#[rstest]
+fn value_that_is_deleted_shortly_before_its_expiry_stays_deleted(
+    #[values(String::from("x"), long_text())] text: String,
+) -> TestResult {
     let servers = Standalone::start();
-    let client = servers.builder().io_timeout(secs(10)).ttl(HOUR).build()?;
-    let value = client.shared_value::<u32>(NAME).with_expiry(HOUR);
-    value.set(&1)?;
-    // By the time that the grant arrives, this is within the client's I/O timeout.
-    servers.query::<()>("PEXPIRE stock 10500");
-    servers.proxy.once(is_acquire, Action::DelayReply(ms(600)));
-    value.update(|count| {
-        servers.query::<()>("EXPIRE stock 0");
-        *count = 5;
-    })?;
-    assert_eq!(value.get()?, 5);
+    let client = servers.builder().io_timeout(secs(60)).build()?;
+    let value = client.shared_value::<String>(NAME).with_expiry(secs(59));
+    value.set(&text)?;
+    let result = value.update(|text| {
+        servers.query::<()>("DEL stock");
+        text.push('y');
+    });
+    assert_err(result, Changed);
+    assert_eq!(stored(&servers), None);
     Ok(())
 }
 

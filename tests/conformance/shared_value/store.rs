@@ -3,6 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Once, OnceLock};
 
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
+
 use super::*;
 
 #[apply(deployments)]
@@ -98,22 +101,22 @@ fn stall_after_the_write_ends_in_success_beside_busy_rivals(
     if is_paused {
         child.pause();
     }
-    let count = 500 * stall.as_secs() as u32;
-    let (elapsed, ()) = timed(|| {
-        for_each(0..4, |_| {
-            let rival = rival(&servers);
-            for _ in 0..count / 4 {
-                increment(&rival).unwrap();
-            }
-        });
+    // However slow the machine is, the rivals write more often than there are receipts.
+    let began_at = Instant::now();
+    let count = AtomicU32::new(0);
+    for_each(0..4, |_| {
+        let rival = rival(&servers);
+        while began_at.elapsed() < stall || count.load(SeqCst) <= 128 {
+            increment(&rival).unwrap();
+            count.fetch_add(1, SeqCst);
+        }
     });
-    thread::sleep(stall.saturating_sub(elapsed));
     servers.proxy.black_hole(false);
     if is_paused {
         child.resume();
     }
     assert_eq!(child.recv_line(TIMEOUT), "None");
-    assert_eq!(rival(&servers).get()?, count + 1);
+    assert_eq!(rival(&servers).get()?, count.into_inner() + 1);
     Ok(())
 }
 

@@ -627,24 +627,6 @@ fn small_changes_to_a_large_value_share_a_turn() -> TestResult {
     Ok(())
 }
 
-/// The script has no old value to take the unchanged part from.
-#[test]
-fn large_value_that_expires_during_its_update_is_written_whole() -> TestResult {
-    let fixture = Fixture::start();
-    let text = "x".repeat(5000);
-    fixture.value.set(&text)?;
-    // The value expires within one I/O timeout, so a missing key counts as expired.
-    let builder = fixture.servers.builder().io_timeout(secs(60)).ttl(HOUR);
-    let value = builder.build()?.shared_value::<String>(NAME);
-    fixture.servers.query::<()>("EXPIRE stock 59");
-    value.with_expiry(HOUR).update(|text| {
-        text.push('y');
-        fixture.servers.query::<()>("EXPIRE stock 0");
-    })?;
-    fixture.assert_ends_with(&(text + "y"));
-    Ok(())
-}
-
 /// Runs a turn of two updates through handles with these expiries. Calls `between` after the first
 /// store, while the second update is in its closure.
 fn run_with_expiries(fixture: &Fixture, expiries: [Option<Duration>; 2], between: impl FnOnce()) {

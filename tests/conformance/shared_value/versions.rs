@@ -258,60 +258,74 @@ fn set_or_a_value_that_is_no_object_replaces_everything() -> TestResult {
     Ok(())
 }
 
-/// The type's page lists these, and says how to make such an enum safe.
 #[test]
-#[ignore = "long level"]
-fn serde_hides_what_some_types_ignore() {
+fn outer_fields_keep_their_order_and_their_bytes() {
     #[derive(Default, Deserialize, Serialize)]
-    #[serde(tag = "kind")]
-    enum Tagged {
-        A {
-            n: u64,
-        },
-        #[default]
-        #[serde(other)]
-        Other,
-    }
-
-    #[derive(Default, Deserialize, Serialize)]
-    #[serde(untagged)]
-    enum Untagged {
-        A {
-            n: u64,
-        },
-        #[default]
-        Nothing,
-    }
-
-    #[derive(Default, Deserialize, Serialize)]
-    struct Flattened {
-        #[serde(flatten)]
-        old: Old,
-    }
-
-    #[derive(Default, Deserialize, Serialize)]
-    #[serde(tag = "kind", deny_unknown_fields)]
-    enum Strict {
-        A {
-            n: u64,
-        },
-        #[default]
-        Nothing,
+    struct Gift {
+        count: u64,
+        price: f64,
+        #[serde(default)]
+        added: bool,
     }
 
     let servers = &Standalone::start();
-    let (added, tagged) = (r#"{"n":1,"x":2}"#, r#"{"kind":"A","n":1,"x":2}"#);
-    assert_eq!(
-        update_nested::<Tagged>(servers, tagged, r#"{"kind":"A","n":1}"#),
-        None
+    let json = "{\n  \"$type\": \"gift\",\n  \"price\": 1.50,\n  \"count\": 1\n}";
+    let after = update::<Gift>(servers, json, |it| it.count += 1);
+    assert_eq!(after.unwrap(), json.replace("1\n", "2,\"added\":false\n"));
+}
+
+#[test]
+fn refusal_names_the_field_and_a_remedy_but_no_data() {
+    let servers = &Standalone::start();
+    let message = |json: &[u8]| {
+        let set = redis::Cmd::set(NAME, json);
+        set.exec(&mut servers.connection()).unwrap();
+        let value = value::<Outer<Vec<BTreeMap<String, Old>>>>(servers);
+        assert_err(value.update(|it| it.visits += 1), InvalidData).to_string()
+    };
+    let nested = message(br#"{"visits":1,"inner":[{"s3cret":{"n":1,"color":"s3cret"}}]}"#);
+    assert!(
+        nested.contains("\"color\"") && nested.contains("(line 1, column 39)"),
+        "{nested}"
     );
-    assert_eq!(
-        update_nested::<Tagged>(servers, r#"{"kind":"B"}"#, r#"{"kind":"Other"}"#),
-        None
-    );
-    assert_eq!(update_nested::<Untagged>(servers, added, PLAIN), None);
-    assert_eq!(update_nested::<Flattened>(servers, added, PLAIN), None);
-    assert!(update_nested::<Strict>(servers, tagged, "").is_some());
+    assert!(nested.contains("#[serde(default)]") && !nested.contains("s3cret"));
+    assert!(message(br#"{"visits":1,"inner":null}"#).contains("make that field an Option"));
+    assert!(message(b"{\"visits\":1,\"inner\":[],\"x\":\"caf\xe9\"}").contains("write UTF-8"));
+}
+
+#[test]
+fn float_that_would_read_back_as_none_is_refused() -> TestResult {
+    let servers = &Standalone::start();
+    let value = value::<Vec<Option<f64>>>(servers);
+    value.set(&vec![None])?;
+    for number in [f64::NAN, f64::INFINITY] {
+        assert_err(value.set(&vec![Some(number)]), InvalidData);
+        assert_err(value.update(|it| it[0] = Some(number)), InvalidData);
+    }
+    assert_eq!(stored(servers).unwrap(), "[null]");
+    Ok(())
+}
+
+#[test]
+fn random_default_is_stored_with_the_next_change() -> TestResult {
+    #[derive(Default, Deserialize, Serialize)]
+    struct Identified {
+        #[serde(default = "random_id")]
+        id: u128,
+    }
+    fn random_id() -> u128 {
+        fastrand::u128(..)
+    }
+
+    let servers = &Standalone::start();
+    servers.query::<()>(r#"SET stock {"visits":1,"inner":{}}"#);
+    let value = value::<Outer<Identified>>(servers);
+    let id = value.update(|it| {
+        it.visits += 1;
+        it.inner.id
+    })?;
+    assert_eq!(value.get()?.inner.id, id);
+    Ok(())
 }
 
 #[test]

@@ -15,7 +15,8 @@ local place, after = tonumber(ARGV[3]), tonumber(ARGV[4])
 local releases = ARGV[5] == '1'
 -- The SHA-1 of what an update has read. `set` and `remove` have read nothing.
 local digest = ARGV[6] ~= 'none' and ARGV[6]
-local may_be_missing = ARGV[7] == '1'
+-- From this time on, a value that is gone has expired. Before then, somebody has deleted it.
+local expires_at_ms = tonumber(ARGV[7])
 -- The new value is `middle`, between this many bytes of each end of the old one. These and the
 -- options of SET are omitted to delete the key.
 local prefix_length, middle, suffix_length = tonumber(ARGV[8]), ARGV[9], tonumber(ARGV[10])
@@ -52,9 +53,15 @@ local old = redis.pcall('GETRANGE', key, '0', digest and '16384' or '63')
 if type(old) == 'table' and not string.find(old.err, '^WRONGTYPE') then
   return old
 elseif digest then
-  local is_missing = old == '' and redis.call('EXISTS', key) == 0
   local is_same = type(old) == 'string' and redis.sha1hex(old) == digest
-  if not (is_same or (is_missing and may_be_missing)) then
+  if old == '' and redis.call('EXISTS', key) == 0 then
+    local time = expires_at_ms and redis.call('TIME')
+    local has_expired = time and time[1] * 1000 + time[2] / 1000 >= expires_at_ms
+    -- An edit needs the old value, unless it is skipped without one.
+    local is_whole = prefix_length + suffix_length == 0 or ARGV[#ARGV] == 'XX'
+    is_same = digest == '' or (has_expired and is_whole)
+  end
+  if not is_same then
     return 'changed'
   end
 elseif type(old) == 'string' and #old >= 32 and #old <= 45 then

@@ -14,10 +14,15 @@
 //!
 //! A single command without conditions needs neither `WATCH` nor `MULTI` to be correct. Its first
 //! round trip only shows that the socket works, so one that has just worked goes without.
+//!
+//! A single write still has its `MULTI`, which tells a rejection from an error that a script makes
+//! up. A single read omits it, because it can always be repeated, and so works behind any proxy.
 
+mod lone;
 mod replies;
 mod watch;
 
+use std::mem;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::{Duration, Instant};
 
@@ -31,6 +36,7 @@ use super::hold::Hold;
 use super::replica_wait::ReplicaWait;
 use super::replicas::{Replicas, probe_write, question};
 use super::request::Request;
+use super::routing::Addressing;
 use super::{Node, direct, lookup, overflow, preparation};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::timing::MAX_REPLICA_HOLD;
@@ -46,11 +52,13 @@ type CommitTimeout<'a> = &'a dyn Fn() -> Duration;
 /// How an attempt has ended, and the result of the `WAIT` behind its commit.
 type Outcome = (Commit, Option<Result<Acks, Failure>>);
 
-/// Whether the first half has put the socket inside a `MULTI`.
+/// What has become of the `MULTI` that ends the first half.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Multi {
     Accepted,
     Unsent,
+    /// The command goes by itself.
+    Omitted,
 }
 
 /// How an attempt sends the two halves of a transaction.
@@ -86,7 +94,7 @@ impl Operation for dyn Watched + '_ {
                 Commit::Committed(_) if !self.is_read() => Scope::All,
                 _ => Scope::None,
             },
-            is_durable: has_run,
+            is_durable: has_run && self.is_durable(),
             is_tracked: false,
         }
     }
@@ -97,6 +105,7 @@ impl Node {
     pub(in crate::transport) fn transact(
         &self,
         transaction: &dyn Watched,
+        addressing: Addressing,
         round_trips: RoundTrips<'_>,
         mut budget: Budget,
     ) -> Result<Reply<Commit>, Failure> {
@@ -106,18 +115,30 @@ impl Node {
         }
         let mut pooled = overflow::checkout(&self.pool, self.overflow.as_ref(), budget)?;
         // The first round trip can be repeated, so it needs no `PING`, and it acquires nothing.
+        let is_lookup = transaction.is_read() && !transaction.is_conditional();
         let RoundTrips::Two(timeout) = round_trips else {
+            let mut is_retry = false;
             return direct::run_idempotent(&self.endpoint, budget, || {
-                let connection =
-                    preparation::prepare(&self.pool, &mut pooled, false, || None, budget)?;
+                preparation::prepare(&self.pool, &mut pooled, false, || None, budget)?;
+                if mem::replace(&mut is_retry, true) && is_lookup {
+                    lookup::check_role(&self.pool, &mut pooled, budget)?;
+                }
+                let connection = pooled.managed.connection()?;
+                if is_lookup && transaction.is_single() {
+                    let commit = lone::read(connection, transaction, addressing, budget)?;
+                    return Ok(Reply::new(commit, connection.term(), None, budget));
+                }
                 let result = read(connection, transaction, budget);
                 finish(connection, result, budget)
             });
         };
         let prepared = direct::run_idempotent(&self.endpoint, budget, || {
             preparation::prepare(&self.pool, &mut pooled, false, || None, budget)?;
-            if transaction.is_read() && !transaction.is_conditional() {
+            if is_lookup {
                 lookup::check_role(&self.pool, &mut pooled, budget)?;
+                if transaction.is_single() {
+                    return Ok(Continue(Multi::Omitted));
+                }
             }
             prepare(
                 pooled.managed.connection()?,
@@ -131,11 +152,28 @@ impl Node {
             // Connecting has failed, and `prepared` says why.
             Err(closed) => return Err(prepared.err().unwrap_or(closed)),
         };
-        let result = prepared.and_then(|prepared| match prepared {
+        let commit = |connection: &mut Connection, multi| {
+            self.commit(connection, transaction, addressing, multi, timeout, budget)
+        };
+        let mut multi = Multi::Accepted;
+        let mut result = prepared.and_then(|prepared| match prepared {
             Break(refusal) => Ok((refusal, None)),
-            Continue(multi) => self.commit(connection, transaction, multi, timeout, budget),
+            Continue(prepared) => {
+                multi = prepared;
+                commit(connection, multi)
+            }
         });
-        finish(connection, result, budget)
+        if multi != Multi::Omitted && lone::may_succeed(transaction, &result) {
+            multi = Multi::Omitted;
+            result = commit(connection, multi);
+        }
+        match result {
+            // There is no transaction to end.
+            Err(failure) if multi == Multi::Omitted && failure.delivery == Delivery::NotApplied => {
+                Err(failure)
+            }
+            result => finish(connection, result, budget),
+        }
     }
 
     /// Makes the second round trip, and waits for the replicas if it commits a write.
@@ -145,6 +183,7 @@ impl Node {
         &self,
         connection: &mut Connection,
         transaction: &dyn Watched,
+        addressing: Addressing,
         multi: Multi,
         timeout: CommitTimeout<'_>,
         budget: Budget,
@@ -162,7 +201,11 @@ impl Node {
         // Giving up on a reply makes the outcome indeterminate, so each gets a long time. In a
         // planned failover, the old primary is about to reject the `EXEC`, which makes it safe to
         // repeat, so even a replaced server gets one more I/O timeout.
-        let io = self.pool.config.timeouts.io;
+        let io = if transaction.is_read() {
+            budget.io_timeout().max(connection.min_timeout())
+        } else {
+            self.pool.config.timeouts.io
+        };
         let timeout = || timeout().max(io);
         let read = |connection: &mut Connection, _| {
             let limit = timeout();
@@ -195,13 +238,21 @@ impl Node {
             let key = transaction.keys().probe();
             request.commands.add_command(probe_write(&key));
         }
-        transaction.commit(&mut request.commands);
+        if multi == Multi::Omitted {
+            lone::add(transaction, addressing, &mut request.commands);
+        } else {
+            transaction.commit(&mut request.commands);
+        }
         direct::send_with(connection, &mut request, wait, read);
         let mut replies = request.take_replies()?;
         if multi == Multi::Unsent {
             check_multi(connection, replies.remove(0))?;
         }
-        let mut commit = interpret_commit(connection, transaction, replies)?;
+        let mut commit = if multi == Multi::Omitted {
+            lone::interpret(connection, transaction, addressing, replies)?
+        } else {
+            interpret_commit(connection, transaction, replies)?
+        };
         if has_probe {
             commit = remove_probe(connection, commit);
         }
@@ -240,7 +291,10 @@ fn prepare(
     }
     let has_survey = replicas.take_survey();
     let needs_multi = transaction.is_conditional() || !transaction.is_single();
-    if !needs_multi && !has_survey && connection.has_just_worked() {
+    // A write that has been sent is awaited regardless of the caller's time limit. One who has little
+    // time therefore finds out first whether the server still answers.
+    let has_time = budget.began_with_full_io_timeout();
+    if !needs_multi && !has_survey && has_time && connection.has_just_worked() {
         return Ok(Continue(Multi::Unsent));
     }
     let mut commands = redis::pipe();
@@ -322,6 +376,7 @@ fn finish(
     result: Result<Outcome, Failure>,
     budget: Budget,
 ) -> Result<Reply<Commit>, Failure> {
+    connection.free_buffer();
     match &result {
         // `EXEC` ends the `WATCH` and the `MULTI`, even if it aborts. The next request sends one
         // if a read has left its transaction open.

@@ -52,23 +52,31 @@ pub(super) fn interpret_commit(
             let cause = replies
                 .into_iter()
                 .find_map(|reply| reply.extract_error().err());
-            let failure = rejection(
-                connection,
-                transaction.keys(),
-                cause.unwrap_or(abort.into()),
-            );
-            let kind = failure.error.kind();
-            if failure.cause == Cause::Other
-                && matches!(kind, ErrorKind::Script | ErrorKind::Unsupported)
-            {
-                // One of the application's commands is malformed or unknown.
-                let error = Error::new(ErrorKind::Command, failure.error.message());
-                return Err(Failure::not_applied(error));
-            }
-            Err(failure)
+            let error = cause.unwrap_or(abort.into());
+            Err(interpret_rejection(connection, transaction, error))
         }
         _ => Err(Failure::malformed(&connection.address(), "EXEC")),
     }
+}
+
+/// Classifies the `error` with which the server has refused to run one of the application's commands.
+pub(super) fn interpret_rejection(
+    connection: &mut Connection,
+    transaction: &dyn Watched,
+    error: RedisError,
+) -> Failure {
+    // A transaction needs all of its keys on one node, but a single read can follow them.
+    let is_lone_read = transaction.is_read() && transaction.is_single();
+    if error.code() == Some("ASK") && is_lone_read && !transaction.is_conditional() {
+        return connection.handle_error(error);
+    }
+    let failure = rejection(connection, transaction.keys(), error);
+    let kind = failure.error.kind();
+    if failure.cause == Cause::Other && matches!(kind, ErrorKind::Script | ErrorKind::Unsupported) {
+        // The command is malformed or unknown.
+        return Failure::not_applied(Error::new(ErrorKind::Command, failure.error.message()));
+    }
+    failure
 }
 
 /// Removes the result of the probe, which was the first command. If that has failed, the `WAIT`

@@ -249,7 +249,7 @@ fn resumed_transaction(_: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
 
 fn lookup(_: &Arc<Shard>, builder: ClientBuilder) -> Result<Call> {
     let client = warm_client(builder)?;
-    Ok(Call::new(client.clone(), named("EXEC"), move || {
+    Ok(Call::new(client.clone(), named("GET"), move || {
         let (value,): (Option<String>,) = client.query(pipe().get(DATA))?;
         Ok(Box::new(move |primary| {
             get(&mut primary.connection(), DATA) == value

@@ -1,0 +1,332 @@
+//! A newer program stores a value, and an older one updates it.
+//!
+//! `LEASEHOLD_SEEDS=100000` runs more seeds.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::env;
+
+use fastrand::Rng;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use super::*;
+
+/// Marks each field and variant that the types below lack.
+const NEW: &str = "NEW";
+
+/// Has every kind of field that is known, but not written as it was read.
+#[derive(Default, Deserialize, Serialize)]
+struct Leaf {
+    n: u64,
+    #[serde(default, alias = "former", skip_serializing_if = "Option::is_none")]
+    child: Option<Box<Node>>,
+    #[serde(default)]
+    added: u8,
+    #[serde(default, skip_serializing, rename = "retired")]
+    _retired: u8,
+    #[serde(default, skip_serializing, rename = "settings")]
+    _settings: HashMap<String, Value>,
+    #[serde(default, skip_serializing_if = "Flags::is_default")]
+    flags: Flags,
+    #[serde(skip_deserializing)]
+    derived: String,
+    #[serde(default)]
+    status: Status,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct Flags {
+    #[serde(default)]
+    is_set: bool,
+}
+
+impl Flags {
+    fn is_default(&self) -> bool {
+        !self.is_set
+    }
+}
+
+#[derive(Default, Deserialize, Serialize)]
+enum Status {
+    #[default]
+    #[serde(alias = "Settled")]
+    Paid,
+    #[serde(other)]
+    Unknown,
+}
+
+/// Has every kind of container.
+#[derive(Deserialize, Serialize)]
+enum Node {
+    Plain(Leaf),
+    Struct { leaf: Leaf },
+    List(Vec<Node>),
+    Pair(Box<Node>, Status),
+    Map(HashMap<u32, Node>),
+    Set(HashSet<String>),
+    Internal(Internal),
+    Adjacent(Adjacent),
+    Untagged(Untagged),
+    Flattened(Flattened),
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(tag = "type")]
+enum Internal {
+    Newtype(Leaf),
+    Unit,
+    /// Lacks the field that the next variant drops on purpose.
+    Short {
+        n: u64,
+    },
+    Long {
+        n: u64,
+        #[serde(default, skip_serializing, rename = "NEW_or_retired")]
+        _retired: u8,
+    },
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(tag = "t", content = "c")]
+enum Adjacent {
+    Leaf(Leaf),
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(untagged)]
+enum Untagged {
+    Leaf(Leaf),
+    List(Vec<Status>),
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct Flattened {
+    visits: u64,
+    #[serde(flatten)]
+    leaf: Leaf,
+}
+
+/// Writes the JSON of a newer version of the types.
+struct Writer {
+    rng: Rng,
+    /// How many nested fields and variants the older version lacks.
+    nested: u32,
+}
+
+impl Writer {
+    fn is_new(&mut self) -> bool {
+        let is_new = self.rng.u8(..40) == 0;
+        self.nested += u32::from(is_new);
+        is_new
+    }
+
+    fn object(&mut self, mut fields: Vec<String>) -> String {
+        if self.is_new() {
+            fields.push(self.new_field());
+        }
+        self.rng.shuffle(&mut fields);
+        format!("{{{}}}", fields.join(","))
+    }
+
+    fn new_field(&mut self) -> String {
+        let values = ["null", "1.50", "[]", r#""\u00e9""#, r#"{ "n": 1 }"#];
+        format!(r#""{NEW}":{}"#, self.rng.choice(values).unwrap())
+    }
+
+    fn status(&mut self) -> String {
+        let known = self.rng.choice(["Paid", "Settled", "Unknown"]).unwrap();
+        format!("{:?}", if self.is_new() { NEW } else { known })
+    }
+
+    fn leaf_fields(&mut self, depth: u32) -> Vec<String> {
+        let mut fields = vec![format!(r#""n":{}"#, self.rng.u8(..))];
+        let known = [
+            r#""added":1"#,
+            r#""retired":2"#,
+            r#""settings":{"a":{"b":[{}]}}"#,
+            r#""derived":"stale""#,
+        ];
+        fields.extend(
+            known
+                .into_iter()
+                .filter(|_| self.rng.bool())
+                .map(String::from),
+        );
+        if self.rng.bool() {
+            fields.push(format!(r#""flags":{}"#, self.object(Vec::new())));
+        }
+        if depth > 0 && self.rng.bool() {
+            fields.push(format!(r#""status":{}"#, self.status()));
+        }
+        if depth < 3 {
+            let name = self.rng.choice(["child", "former"]).unwrap();
+            fields.push(format!("{name:?}:{}", self.node(depth + 1)));
+        }
+        fields
+    }
+
+    fn leaf(&mut self, depth: u32, first: &[&str]) -> String {
+        let mut fields = self.leaf_fields(depth);
+        fields.extend(first.iter().map(|field| field.to_string()));
+        self.object(fields)
+    }
+
+    fn internal(&mut self, depth: u32) -> String {
+        let fields = |text: &str| text.split(',').map(String::from).collect();
+        match self.rng.u8(..4) {
+            _ if self.is_new() => format!(r#"{{"type":"{NEW}"}}"#),
+            0 => self.leaf(depth, &[r#""type":"Newtype""#]),
+            1 => self.object(fields(r#""type":"Unit""#)),
+            2 if self.is_new() => r#"{"type":"Short","n":1,"NEW_or_retired":1}"#.into(),
+            2 => self.object(fields(r#""type":"Short","n":1"#)),
+            _ => r#"{"type":"Long","n":1,"NEW_or_retired":1}"#.into(),
+        }
+    }
+
+    /// This omits the map, because Serde cannot read integer keys inside a buffered type.
+    fn node(&mut self, depth: u32) -> String {
+        let count = if depth < 3 { self.rng.u32(..4) } else { 0 };
+        let (variant, content) = match self.rng.u8(..10) {
+            0 => ("Plain", self.leaf(depth, &[])),
+            1 => {
+                let field = format!(r#""leaf":{}"#, self.leaf(depth, &[]));
+                ("Struct", self.object(vec![field]))
+            }
+            2 => {
+                let nodes: Vec<_> = (0..count).map(|_| self.node(depth + 1)).collect();
+                ("List", format!("[{}]", nodes.join(", ")))
+            }
+            3 if depth < 3 => (
+                "Pair",
+                format!("[{},{}]", self.node(depth + 1), self.status()),
+            ),
+            4 => ("Set", r#"["a","b","c","\u0064"]"#.into()),
+            5 => {
+                let content = format!(r#""c":{}"#, self.leaf(depth, &[]));
+                (
+                    "Adjacent",
+                    self.object(vec![r#""t":"Leaf""#.into(), content]),
+                )
+            }
+            6 if self.rng.bool() => ("Untagged", self.leaf(depth, &[])),
+            6 => ("Untagged", format!("[{},{}]", self.status(), self.status())),
+            7 => ("Flattened", self.leaf(depth, &[r#""visits":1"#])),
+            _ => ("Internal", self.internal(depth)),
+        };
+        format!("{{{variant:?}:{content}}}")
+    }
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct Root {
+    map: Option<Node>,
+    #[serde(flatten)]
+    flattened: Flattened,
+}
+
+fn update<T>(stored: &str, change: impl FnOnce(&mut T)) -> Result<String>
+where
+    T: Serialize + DeserializeOwned + Default,
+{
+    let (mut value, draft) = Draft::open(Some(stored.as_bytes()))?;
+    change(&mut value);
+    let json = draft.finish(value).expect("only the opening may fail");
+    Ok(String::from_utf8(json.unwrap()).unwrap())
+}
+
+/// Returns the outer members of `json`, other than those that the type may rewrite on purpose.
+fn plain_members(json: &str) -> Vec<(&str, &str)> {
+    let rewritten = ["former", "retired", "settings", "flags", "derived"];
+    let members = text::members(json).unwrap().into_iter();
+    let members = members.map(|member| (member.key, member.value));
+    let is_rewritten = |text: &str| rewritten.iter().any(|name| text.contains(name));
+    members
+        .filter(|(key, value)| !is_rewritten(key) && !is_rewritten(value))
+        .collect()
+}
+
+fn check_seed(seed: u64) -> bool {
+    let mut writer = Writer {
+        rng: Rng::with_seed(seed),
+        nested: 0,
+    };
+    let entries: Vec<_> = (0..3)
+        .map(|key| format!(r#""{key}":{}"#, writer.node(1)))
+        .collect();
+    let mut fields = writer.leaf_fields(0);
+    fields.push(format!(r#""map":{{"Map":{{{}}}}}"#, entries.join(",")));
+    fields.push(r#""visits":1"#.into());
+    let outer = [writer.new_field(), format!(r#""status":"{NEW}""#)];
+    fields.extend(outer.into_iter().filter(|_| writer.rng.bool()));
+    writer.rng.shuffle(&mut fields);
+    let stored = format!("{{{}}}", fields.join(", "));
+
+    let result = update(&stored, |root: &mut Root| root.flattened.visits += 1);
+    assert_eq!(
+        result.is_err(),
+        writer.nested > 0,
+        "seed {seed}: {stored}\n{result:?}"
+    );
+    let Ok(after) = result else { return false };
+    let mut survivors = text::members(&after).unwrap().into_iter();
+    for (key, value) in plain_members(&stored) {
+        let value = if key == r#""visits""# { "2" } else { value };
+        let survives = survivors.any(|it| (it.key, it.value) == (key, value));
+        assert!(survives, "seed {seed}: {key} of {stored}\n{after}");
+    }
+    for dropped in ["retired", "settings", "stale"] {
+        assert!(!after.contains(dropped), "seed {seed}: {stored}\n{after}");
+    }
+    true
+}
+
+#[test]
+fn untouched_bytes_survive_in_their_order_or_the_update_is_refused() {
+    let seeds = env::var("LEASEHOLD_SEEDS").map_or(40, |text| text.parse().unwrap());
+    let written = (0..seeds).filter(|&seed| check_seed(seed)).count() as u64;
+    assert!(seeds / 5 < written && written < seeds * 4 / 5, "{written}");
+}
+
+thread_local! {
+    static PARSES: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Counts how often it is parsed, which is a measure of the cost that no machine changes.
+#[derive(Default, Serialize)]
+struct Counted<T>(T);
+
+impl<'a, T: Deserialize<'a>> Deserialize<'a> for Counted<T> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        PARSES.set(PARSES.get() + 1);
+        T::deserialize(deserializer).map(Self)
+    }
+}
+
+fn entries(count: u32, last: &str) -> String {
+    let entry = |id| format!(r#""{id:05}":{{"type":"Long","n":{id},"NEW_or_retired":1}},"#);
+    let entries: String = (0..count).map(entry).collect();
+    format!(r#"{{{entries}"last":{last}}}"#)
+}
+
+type Entries = Counted<BTreeMap<String, Internal>>;
+
+#[test]
+fn number_of_probes_does_not_grow_with_the_value() {
+    let parses = |count| {
+        PARSES.set(0);
+        let stored = entries(count, r#"{"type":"Unit"}"#);
+        update(&stored, |it: &mut Entries| drop(it.0.pop_last())).unwrap();
+        PARSES.get()
+    };
+    assert_eq!(parses(300), parses(900));
+}
+
+#[test]
+fn one_unknown_field_is_found_among_many_known_ones_of_the_same_name() {
+    let stored = entries(300, r#"{"type":"Short","n":1,"NEW_or_retired":1}"#);
+    let error = update(&stored, |_: &mut Entries| {}).unwrap_err();
+    assert!(error.message().contains("NEW_or_retired"), "{error}");
+}
