@@ -16,7 +16,6 @@
 //! single read needs not even that.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use redis::{Cmd, FromRedisValue, Pipeline, Value, from_redis_value_ref};
 
@@ -25,50 +24,20 @@ use super::commands::{self, first_key, main_commands};
 use super::keys::{DataKeys, Keys};
 use super::record::Owner;
 use super::results::{self, Effect};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::Result;
 use crate::transport::{KeyGroup, Watched};
 
 /// A lock that must still be held when a transaction commits.
+#[derive(Clone)]
 pub(crate) struct Fence {
     pub(crate) keys: Arc<Keys>,
     pub(crate) owner: Owner,
-}
-
-/// What a shared value must still hold when an update writes it. Its lock does not stop another
-/// program from writing it.
-#[derive(Clone)]
-pub(crate) struct Expected {
-    pub(crate) key: Arc<str>,
-    /// `None` if there was no value.
-    pub(crate) data: Option<Arc<Vec<u8>>>,
-    /// The server's time from which a value that is gone has expired, rather than been deleted.
-    pub(crate) expires_at_ms: Option<u64>,
-    /// From when on that may happen before a write arrives.
-    pub(crate) may_expire_from: Option<Instant>,
-}
-
-impl Expected {
-    fn is_met_by(&self, reply: &Value, now_ms: f64) -> bool {
-        let has_expired = self.expires_at_ms.is_some_and(|at| now_ms >= at as f64);
-        match reply {
-            Value::BulkString(stored) => self.data.as_deref() == Some(stored),
-            Value::Nil => self.data.is_none() || has_expired,
-            _ => false,
-        }
-    }
-
-    pub(crate) fn unmet() -> Error {
-        let message = "the value has changed during the update, so nothing was written";
-        Error::new(ErrorKind::Changed, message)
-    }
 }
 
 pub(crate) struct Transaction<'a> {
     /// Selects the node.
     keys: Arc<dyn KeyGroup>,
     fences: Vec<Fence>,
-    /// Makes the commit depend on a shared value too.
-    pub(crate) expected: Option<&'a Expected>,
     /// See [`Watched::is_durable`].
     pub(crate) is_durable: bool,
     pipeline: &'a Pipeline,
@@ -92,7 +61,6 @@ impl<'a> Transaction<'a> {
         Ok(Self {
             keys,
             fences,
-            expected: None,
             is_durable: true,
             pipeline,
         })
@@ -155,15 +123,9 @@ impl Watched for Transaction<'_> {
                 requests.cmd("ZSCORE").arg(&*keys.lock).arg(owner);
             }
         }
-        if let Some(Expected { key, .. }) = self.expected {
-            // A `WATCH` covers only what follows it, so the value has to be read again. A script
-            // could return a digest instead, but hashing a long value would stall the server.
-            requests.cmd("WATCH").arg(&**key).get(&**key);
-        }
         requests.cmd("MULTI");
     }
 
-    /// The conditions are the fences, and then the shared value.
     fn unmet_condition(&self, replies: &[Value]) -> Option<usize> {
         if !self.is_conditional() {
             return None;
@@ -184,13 +146,7 @@ impl Watched for Transaction<'_> {
             }
         };
         let mut fences = self.fences.iter().zip(&replies[2..]);
-        let broken_fence = fences.position(|(fence, reply)| !is_held(fence, reply));
-        // Only the reply to `MULTI` follows the value.
-        let stored = &replies[replies.len() - 2];
-        let has_changed = self
-            .expected
-            .is_some_and(|it| !it.is_met_by(stored, now_ms));
-        broken_fence.or(has_changed.then_some(self.fences.len()))
+        fences.position(|(fence, reply)| !is_held(fence, reply))
     }
 
     fn commit(&self, requests: &mut Pipeline) {

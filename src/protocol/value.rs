@@ -1,7 +1,8 @@
-//! The two commands of a shared value's update.
+//! The two commands of an update of shared values.
 //!
-//! The acquire brings the value, and [`Store`] writes it and releases the lock. Lua copies what
-//! passes through a script, and scripts share connections, so a long value takes neither way.
+//! Each acquire brings its value, and [`Store`] writes all of them and releases the locks. Those
+//! scripts share their connection, and nothing renews a lease during a store. Long values therefore
+//! take transactions instead, in which [`store_long`] makes the same comparison.
 
 use std::iter;
 use std::sync::Arc;
@@ -13,14 +14,16 @@ use super::acquire::{Acquire, AcquireSpec, NoReply, WakeKey};
 use super::entry::millis;
 use super::keys::Keys;
 use super::lua;
-use super::record::Owner;
 use super::reply::{is_mutex_value, split_status, word};
-use super::transaction::Expected;
+use super::transaction::Fence;
 use crate::error::{Error, ErrorKind, Result};
 use crate::transport::{Command, Invocation, KeyGroup, Policy, Scope};
 
 /// The longest value that passes through a script. `value/store.lua` must agree.
 pub(crate) const MAX_INLINE_LEN: usize = 16 << 10;
+/// The most that one update compares, because hashing blocks the server. `value/store_long.lua` must
+/// agree.
+pub(crate) const MAX_UPDATE_LEN: usize = 64 << 20;
 /// How much of a value tells it from a mutex, whose own is always shorter.
 pub(crate) const MUTEX_PREFIX_LEN: usize = 64;
 /// An [`Edit`] that would keep less than this sends the whole value, which costs the server less.
@@ -55,8 +58,39 @@ impl AcquireSpec for ValueSpec {
 /// A change to a shared value.
 #[derive(Clone)]
 pub(crate) enum Change {
-    Set { json: Arc<Vec<u8>>, expiry: Expiry },
+    Set {
+        json: Arc<Vec<u8>>,
+        expiry: Expiry,
+    },
     Delete,
+    /// The value only has to be as expected.
+    Keep,
+}
+
+/// What a shared value must still hold when an update writes it. Its lock does not stop another
+/// program from writing it.
+#[derive(Clone)]
+pub(crate) struct Expected {
+    /// `None` if there was no value.
+    pub(crate) data: Option<Arc<Vec<u8>>>,
+    /// The server's time from which a value that is gone has expired, and may still be written.
+    pub(crate) expires_at_ms: Option<u64>,
+    /// From when on that may happen before a write arrives.
+    pub(crate) may_expire_from: Option<Instant>,
+}
+
+impl Expected {
+    pub(crate) fn unmet() -> Error {
+        let message = "the value has changed during the update, so nothing was written";
+        Error::new(ErrorKind::Changed, message)
+    }
+
+    /// Returns what a script compares with, which saves sending the old value back. No value has the
+    /// empty digest.
+    fn digest(&self) -> String {
+        let sha1 = |data: &Arc<Vec<u8>>| sha1_smol::Sha1::from(&**data).digest().to_string();
+        self.data.as_ref().map(sha1).unwrap_or_default()
+    }
 }
 
 /// When a value that is written expires.
@@ -81,67 +115,30 @@ impl Expiry {
     }
 }
 
-impl Change {
-    /// Whether [`Store`] can make this change to the `expected` value.
-    pub(crate) fn fits_in_script(&self, expected: Option<&Expected>) -> bool {
-        let new = match self {
-            Self::Set { json, .. } => Some(json),
-            Self::Delete => None,
-        };
-        let old = expected.and_then(|expected| expected.data.as_ref());
-        new.into_iter()
-            .chain(old)
-            .all(|json| json.len() <= MAX_INLINE_LEN)
-    }
-
-    /// Returns the same change for a transaction. Its one reply is `true` if a deleted value existed.
-    pub(crate) fn into_pipeline(self, key: &str) -> Pipeline {
-        let mut pipeline = redis::pipe();
-        match self {
-            Self::Set { json, expiry } => {
-                pipeline
-                    .cmd("SET")
-                    .arg(key)
-                    .arg(&*json)
-                    .arg(expiry.options());
-            }
-            Self::Delete => {
-                pipeline.del(key);
-            }
-        }
-        pipeline
-    }
-}
-
-/// Changes the shared value at `key` if its lock is still held, and releases the lock.
+/// A change to the shared value at `key`.
 #[derive(Clone)]
-pub(crate) struct Store {
-    pub(crate) keys: Arc<Keys>,
-    pub(crate) owner: Owner,
-    /// Ends with the client's random ID.
-    pub(crate) client: Arc<str>,
+pub(crate) struct Write {
     pub(crate) key: Arc<str>,
     pub(crate) change: Change,
     /// `None` if the change does not depend on the old value.
     pub(crate) expected: Option<Expected>,
-    /// How many local handoffs have preceded it. The threads of a turn share their owner ID.
-    pub(crate) place: u32,
-    /// The place of an unconfirmed store that has to precede it.
-    pub(crate) after: Option<u32>,
-    /// Unset if the next thread is going to take the lock over.
-    pub(crate) releases: bool,
-    /// Set while a cluster migrates the slot, when a script can use only keys that exist. It then
-    /// neither releases the lock nor leaves a receipt.
-    pub(crate) is_migrating: bool,
 }
 
-impl Store {
-    /// Returns how many bytes of the value it sends.
-    pub(crate) fn sent_len(&self) -> usize {
-        self.edit().middle.len()
+impl Write {
+    /// Returns the length of the old value or of the new one, whichever is longer.
+    pub(crate) fn len(&self) -> usize {
+        let new = match &self.change {
+            Change::Set { json, .. } => json.len(),
+            Change::Delete | Change::Keep => 0,
+        };
+        new.max(self.old().map_or(0, <[u8]>::len))
     }
 
-    /// The script compares the old value first, so it can take the unchanged ends from there. The
+    fn old(&self) -> Option<&[u8]> {
+        Some(self.expected.as_ref()?.data.as_ref()?)
+    }
+
+    /// A script compares the old value first, so it can take the unchanged ends from there. The
     /// exception is a write with a new expiry, which goes ahead even if that value has expired.
     fn edit(&self) -> Edit<'_> {
         let Change::Set { json, expiry } = &self.change else {
@@ -150,11 +147,72 @@ impl Store {
         let may_expire_from = self.expected.as_ref().and_then(|it| it.may_expire_from);
         let is_expiring = may_expire_from.is_some_and(|at| Instant::now() >= at);
         let may_recreate = is_expiring && matches!(expiry, Expiry::After(_));
-        let old = self.expected.as_ref().and_then(|it| it.data.as_ref());
-        match old {
-            Some(old) if !may_recreate => Edit::between(old, json),
-            _ => Edit::between(&[], json),
-        }
+        let old = self.old().filter(|_| !may_recreate);
+        Edit::between(old.unwrap_or_default(), json)
+    }
+
+    /// Appends the seven arguments of this write to `call`.
+    fn append_to(&self, call: Invocation) -> Invocation {
+        let expected = self.expected.as_ref();
+        let call = call
+            .optional_arg(expected.map(Expected::digest))
+            .optional_arg(expected.and_then(|it| it.expires_at_ms));
+        let options = match &self.change {
+            Change::Set { expiry, .. } => expiry.options(),
+            Change::Delete => return call.omit(5),
+            Change::Keep => return call.arg("keep").omit(4),
+        };
+        let edit = self.edit();
+        call.arg(edit.prefix_len)
+            .arg(edit.middle)
+            .arg(edit.suffix_len)
+            .arg(&options[0])
+            .optional_arg(options.get(1))
+    }
+}
+
+/// Returns the commands for a transaction that sets `key` to `json`, whatever it holds.
+pub(crate) fn set_long(key: &str, json: &[u8], expiry: Expiry) -> Pipeline {
+    let mut pipeline = redis::pipe();
+    pipeline.cmd("SET").arg(key).arg(json).arg(expiry.options());
+    pipeline
+}
+
+/// Returns the commands for a transaction that makes the `writes` of an update. Their one reply is
+/// the index of a value that has changed, if any.
+pub(crate) fn store_long(writes: &[Write]) -> Pipeline {
+    let keys: Vec<_> = writes.iter().map(|write| &*write.key).collect();
+    let call = lua::VALUE_STORE_LONG.with_keys(&keys);
+    let call = writes.iter().fold(call, |call, it| it.append_to(call));
+    let mut pipeline = redis::pipe();
+    pipeline.add_command(call.with_source());
+    pipeline
+}
+
+/// Changes shared values if their locks are still held, and releases those.
+#[derive(Clone)]
+pub(crate) struct Store {
+    /// One for each of `writes`. The first has the receipt, and the turn that the fields below are
+    /// about.
+    pub(crate) locks: Vec<Fence>,
+    pub(crate) writes: Vec<Write>,
+    /// Ends with the client's random ID.
+    pub(crate) client: Arc<str>,
+    /// How many local handoffs have preceded it. The threads of a turn share their owner ID.
+    pub(crate) place: u32,
+    /// The place of an unconfirmed store that has to precede it.
+    pub(crate) after: Option<u32>,
+    /// Unset if the next thread is going to take the first lock over.
+    pub(crate) releases: bool,
+    /// Set while a cluster migrates the slot, when a script can use only keys that exist. It then
+    /// neither releases a lock nor leaves a receipt.
+    pub(crate) is_migrating: bool,
+}
+
+impl Store {
+    /// Returns how many bytes of the values it sends.
+    pub(crate) fn sent_len(&self) -> usize {
+        self.writes.iter().map(|it| it.edit().middle.len()).sum()
     }
 }
 
@@ -195,30 +253,35 @@ pub(crate) enum StoreReply {
         /// Whether a deleted value existed.
         existed: bool,
         is_released: bool,
+        /// Whether all locks but the first are released.
+        are_others_released: bool,
     },
     /// The key holds a mutex of the same name.
     Mutex,
-    /// The key does not hold the expected value.
-    Changed,
+    /// The key with this index does not hold the expected value.
+    Changed(usize),
     /// The store that has to precede this one has not been applied.
     Early,
-    NotHeld,
+    /// The lock with this index is not held.
+    NotHeld(usize),
 }
 
 impl FromRedisValue for StoreReply {
     fn from_redis_value(value: Value) -> Result<Self, ParsingError> {
-        if let Some((b"stored", [Value::Int(existed), Value::Int(released)])) = split_status(&value)
-        {
-            return Ok(Self::Stored {
+        use Value::Int;
+        let lone = || Some((word(&value)?, &[][..]));
+        match split_status(&value).or_else(lone) {
+            Some((b"stored", [Int(existed), Int(released), others @ ..])) => Ok(Self::Stored {
                 existed: *existed == 1,
                 is_released: *released == 1,
-            });
-        }
-        match word(&value) {
-            Some(b"mutex") => Ok(Self::Mutex),
-            Some(b"changed") => Ok(Self::Changed),
-            Some(b"early") => Ok(Self::Early),
-            Some(b"not_held") => Ok(Self::NotHeld),
+                are_others_released: others == [Int(1)],
+            }),
+            Some((b"mutex", [])) => Ok(Self::Mutex),
+            Some((b"early", [])) => Ok(Self::Early),
+            Some((b"changed", [])) => Ok(Self::Changed(0)),
+            Some((b"changed", [Int(index @ 0..)])) => Ok(Self::Changed(*index as usize)),
+            Some((b"not_held", [])) => Ok(Self::NotHeld(0)),
+            Some((b"not_held", [Int(index @ 0..)])) => Ok(Self::NotHeld(*index as usize)),
             _ => Err("unknown status".into()),
         }
     }
@@ -228,33 +291,29 @@ impl Command for Store {
     type Reply = StoreReply;
 
     fn keys(&self) -> &dyn KeyGroup {
-        &*self.keys
+        &*self.locks[0].keys
     }
 
     fn invocation(&self) -> Invocation {
-        let mut keys = self.keys.all();
-        keys.insert(0, &self.key);
-        if self.is_migrating {
-            keys.truncate(2);
+        let mut keys = Vec::new();
+        for (write, lock) in iter::zip(&self.writes, &self.locks) {
+            keys.push(&*write.key);
+            if self.is_migrating {
+                keys.push(&*lock.keys.lock);
+            } else {
+                keys.extend(lock.keys.all());
+            }
         }
-        let client = &self.client[self.client.len() - CLIENT_ID_LEN..];
-        let call = lua::VALUE_STORE
-            .with_keys(&keys)
-            .arg(self.owner)
-            .arg(client)
+        let mut call = lua::VALUE_STORE.with_keys(&keys);
+        for lock in &self.locks {
+            call = call.arg(lock.owner);
+        }
+        let call = call
+            .arg(&self.client[self.client.len() - CLIENT_ID_LEN..])
             .arg(self.place)
             .optional_arg(self.after)
-            .arg(self.releases)
-            .optional_arg(self.expected.as_ref().map(digest))
-            .optional_arg(self.expected.as_ref().and_then(|it| it.expires_at_ms));
-        let Change::Set { expiry, .. } = &self.change else {
-            return call;
-        };
-        let edit = self.edit();
-        call.arg(edit.prefix_len)
-            .arg(edit.middle)
-            .arg(edit.suffix_len)
-            .arg(expiry.options())
+            .arg(self.releases);
+        self.writes.iter().fold(call, |call, it| it.append_to(call))
     }
 
     /// It writes only while its owner holds the lock, and no other change has that owner ID and
@@ -277,33 +336,6 @@ impl Command for Store {
     fn is_ambiguous_after_retry(&self, reply: &StoreReply) -> bool {
         !self.has_succeeded(reply)
     }
-}
-
-/// Returns what the script compares with, which saves sending the old value back. No value has the
-/// empty digest.
-fn digest(expected: &Expected) -> String {
-    let sha1 = |data: &Arc<Vec<u8>>| sha1_smol::Sha1::from(&**data).digest().to_string();
-    expected.data.as_ref().map(sha1).unwrap_or_default()
-}
-
-/// Wraps the one command of `write` in a script that first compares the value with the `expected`
-/// one. Its reply is whether they were the same.
-pub(crate) fn only_if(expected: &Expected, write: &Pipeline) -> Pipeline {
-    const SCRIPT: &str = "local old = redis.pcall('GET', KEYS[1]) \
-        local is_same = type(old) == 'string' and redis.sha1hex(old) == ARGV[1] \
-        local time = redis.call('TIME') \
-        local may_be_gone = ARGV[1] == '' or time[1] * 1000 + time[2] / 1000 >= tonumber(ARGV[2]) \
-        if not (is_same or (not old and may_be_gone)) then return 0 end \
-        redis.call((table.unpack or unpack)(ARGV, 3)) return 1";
-    let mut pipeline = redis::pipe();
-    pipeline.cmd("EVAL").arg((SCRIPT, 1, &*expected.key));
-    pipeline.arg((digest(expected), expected.expires_at_ms.unwrap_or(u64::MAX)));
-    for arg in write.cmd_iter().flat_map(redis::Cmd::args_iter) {
-        if let redis::Arg::Simple(bytes) = arg {
-            pipeline.arg(bytes);
-        }
-    }
-    pipeline
 }
 
 /// Returns a request whose reply is the holder of the lock with `keys`, as seen from the server

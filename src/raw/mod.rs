@@ -60,10 +60,12 @@ pub(crate) use acquire::any::lock_any;
 pub(crate) use acquire::set::RawMultiGuard;
 pub(crate) use client::{ClientHandle, ClientInner, Settings};
 pub(crate) use guard::RawGuard;
-pub(crate) use guard::commit::{query, transaction};
 #[cfg(feature = "serde")]
-pub(crate) use guard::commit::{snapshot, transaction_if};
+pub(crate) use guard::commit::snapshot;
+pub(crate) use guard::commit::{query, transaction};
 pub(crate) use guard::reentrant::ReentrantGuard;
+#[cfg(feature = "serde")]
+pub(crate) use guard::store::ValueGuard;
 pub use lease::Lease;
 pub(crate) use lease::Starter;
 pub(crate) use request::Queueing;

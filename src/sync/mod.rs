@@ -25,7 +25,7 @@ pub use rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub use semaphore::{Semaphore, SemaphorePermit};
 pub use sendable::Sendable;
 #[cfg(feature = "serde")]
-pub use shared_value::SharedValue;
+pub use shared_value::{SharedValue, SharedValues};
 
 /// A `PhantomData<dyn ThreadBound>` gives a guard every auto trait but `Send`. A guard must stay on
 /// its thread, because deadlock detection and reentrancy track which thread holds each lock.

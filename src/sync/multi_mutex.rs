@@ -13,8 +13,8 @@ use crate::admin::{self, LockInfo};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::options::LockOptions;
-use crate::protocol::{Keys, LockKind};
-use crate::raw::{Lease, RawLock, RawMultiGuard, lock_any, transaction};
+use crate::protocol::{Keys, LockKind, MutexSpec};
+use crate::raw::{Lease, Queueing, RawLock, RawMultiGuard, lock_any, transaction};
 use crate::util::text::to_strings;
 use crate::wait::Wait;
 #[cfg(doc)]
@@ -158,7 +158,8 @@ impl MultiMutex {
     /// [`try_lock_for`](Self::try_lock_for).
     pub fn lock_with(&self, wait: impl Into<Wait>) -> Result<MultiMutexGuard> {
         self.check_count()?;
-        let raw = RawMultiGuard::acquire(&self.locks, &wait.into())?;
+        let raw =
+            RawMultiGuard::acquire(&self.locks, |_| MutexSpec, Queueing::Server, &wait.into())?;
         Ok(MultiMutexGuard {
             raw,
             marker: PhantomData,

@@ -100,8 +100,13 @@ impl Invocation {
 
     /// Returns the request that includes the script's source.
     pub(crate) fn eval(&self) -> Vec<u8> {
+        self.with_source().get_packed_command()
+    }
+
+    /// Returns the same as a command.
+    pub(crate) fn with_source(&self) -> redis::Cmd {
         let Some(source) = self.source else {
-            return self.request.get_packed_command();
+            return self.request.clone();
         };
         let mut eval = redis::cmd("EVAL");
         eval.arg(source);
@@ -111,6 +116,6 @@ impl Invocation {
                 eval.arg(bytes);
             }
         }
-        eval.get_packed_command()
+        eval
     }
 }

@@ -1,11 +1,12 @@
 //! Eight processes update a `SharedValue` while holders are paused, killed and force-unlocked.
+//! About half of the updates also count themselves in a second value.
 //!
 //! `LEASEHOLD_INCREMENTS` sets the number of acknowledged updates in each test.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 
-use leasehold::{ErrorKind, SharedValue};
+use leasehold::{ErrorKind, SharedValue, SharedValues};
 use parking_lot::Mutex;
 use rstest::rstest;
 use serde::{Deserialize, Serialize};
@@ -21,25 +22,43 @@ const RANDOM_UNLOCK_INTERVAL: u64 = 15;
 struct Ledger {
     total: u64,
     by_writer: BTreeMap<String, u64>,
+    /// How many of the updates have also changed the second value.
+    sets: u64,
 }
 
-fn ledger(spec: &str) -> SharedValue<Ledger> {
+struct Values {
+    ledger: SharedValue<Ledger>,
+    sets: SharedValue<u64>,
+}
+
+fn values(spec: &str) -> Values {
     let client = client_with_long_timeouts(builder_from_spec(spec));
-    client
-        .shared_value("ledger")
-        .with_options(LockOptions::new().ttl(TTL))
+    Values {
+        ledger: client.shared_value("ledger").with_ttl(TTL),
+        sets: client.shared_value("{ledger}:sets").with_ttl(TTL),
+    }
 }
 
 /// Makes one update, and returns the new total if it is applied. Any other must leave no trace.
-fn update(ledger: &SharedValue<Ledger>, writer: &str, after_read: impl FnOnce()) -> Option<u64> {
+fn update(values: &Values, writer: &str, after_read: impl FnOnce()) -> Option<u64> {
+    let Values { ledger, sets } = values;
     let (mut own_count, mut total) = (0, 0);
-    let result = ledger.update(|ledger| {
+    let record = |ledger: &mut Ledger| {
         after_read();
         let count = ledger.by_writer.entry(writer.into()).or_default();
         *count += 1;
         ledger.total += 1;
         (own_count, total) = (*count, ledger.total);
-    });
+    };
+    let result = if fastrand::bool() {
+        ledger.update(record)
+    } else {
+        (ledger, sets).update(|(ledger, sets)| {
+            record(ledger);
+            ledger.sets += 1;
+            *sets += 1;
+        })
+    };
     let is_applied = match result {
         Ok(()) => true,
         // The server has been starved of CPU time for the rest of the short lease.
@@ -66,11 +85,11 @@ fn count_of(ledger: &SharedValue<Ledger>, writer: &str) -> u64 {
 
 fn worker() {
     let args = child_args();
-    let (ledger, writer) = (ledger(&args[0]), std::process::id().to_string());
+    let (values, writer) = (values(&args[0]), std::process::id().to_string());
     let [mut remaining, stall_interval] = [&args[1], &args[2]].map(|n| n.parse::<u64>().unwrap());
     let mut reads = 0;
     while remaining > 0 {
-        let total = update(&ledger, &writer, || {
+        let total = update(&values, &writer, || {
             reads += 1;
             if reads % stall_interval == 0 {
                 send_line("stalled");
@@ -115,7 +134,8 @@ impl Observed {
 
 /// Runs a worker until it and its replacements have made `quota` updates.
 fn supervise(spec: &str, quota: u64, first_fault: usize, observed: &Mutex<Observed>) {
-    let ledger = ledger(spec);
+    let values = values(spec);
+    let ledger = &values.ledger;
     let supervisor = format!("supervisor {first_fault}");
     let stall_interval = (quota / 20).max(20);
     let spawn = |remaining: u64| {
@@ -156,7 +176,7 @@ fn supervise(spec: &str, quota: u64, first_fault: usize, observed: &Mutex<Observ
         }
         // Makes the worker's value stale, even if the other workers are done.
         eventually_within(secs(120), "another update succeeds", || {
-            let total = update(&ledger, &supervisor, || ());
+            let total = update(&values, &supervisor, || ());
             total
                 .inspect(|total| observed.lock().acknowledge(&supervisor, *total))
                 .is_some()
@@ -187,7 +207,10 @@ fn no_update_is_lost_or_applied_twice<T: Topology>(#[case] start: fn() -> T) {
         supervise(&spec, updates.div_ceil(WORKERS), worker, &observed);
     });
 
-    let (observed, stored) = (observed.into_inner(), ledger(&spec).get().unwrap());
+    let Values { ledger, sets } = values(&spec);
+    let (stored, sets) = (ledger, sets).get().unwrap();
+    assert!(stored.sets == sets && sets > 0);
+    let observed = observed.into_inner();
     let Observed {
         hits,
         random_unlocks,

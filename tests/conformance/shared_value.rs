@@ -2,6 +2,7 @@
 
 mod histories;
 mod other_writers;
+mod sets;
 mod store;
 mod turns;
 mod versions;
@@ -606,7 +607,7 @@ fn standalone_outside_writer_causes_no_retry() -> TestResult {
 
 #[rstest]
 #[case::longest_in_a_script((16 << 10) - 2, [2, 2, 2])]
-#[case::long((16 << 10) - 1, [4, 5, 2])]
+#[case::long((16 << 10) - 1, [4, 4, 2])]
 fn standalone_round_trips_of_set_update_and_remove(
     #[case] len: usize,
     #[case] expected: [usize; 3],

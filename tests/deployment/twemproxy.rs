@@ -110,6 +110,31 @@ fn shared_value_is_right_or_names_hash_tags(#[values(true, false)] has_tags: boo
     Ok(())
 }
 
+#[rstest::rstest]
+#[ignore = "long level"]
+fn set_is_stored_whole_or_unsupported(#[values(true, false)] has_tags: bool) -> TestResult {
+    let shards = [Server::start()?, Server::start()?];
+    let settings = if has_tags { "  hash_tag: \"{}\"\n" } else { "" };
+    let Some(proxy) = Twemproxy::start(&shards, settings)? else {
+        return Ok(());
+    };
+    let client = client_with_long_timeouts(Client::builder().url(&proxy.url));
+    let mut refusals = 0;
+    for number in 0..60 {
+        let named = |name| client.shared_value::<u32>(format!("{number}:{{bank}}:{name}"));
+        let set = (named("alice"), named("bob"));
+        let result = leasehold::SharedValues::update(&set, |values| *values = (1, 1));
+        let stored = u32::from(result.is_ok());
+        assert_eq!((set.0.get()?, set.1.get()?), (stored, stored));
+        if let Err(error) = result {
+            assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
+            refusals += 1;
+        }
+    }
+    assert_eq!(refusals == 0, has_tags);
+    Ok(())
+}
+
 /// The second call begins too late to be given the first one's value, and the proxy would hang up
 /// on a fenced read.
 #[rstest::rstest]

@@ -189,9 +189,10 @@ scripts! {
     JOB_GET_HISTORY = "job/get_history" uses [common, job/completion, job/history];
     JOB_DISCARD = "job/discard" uses [common];
 
-    VALUE_STORE = "value/store" uses [mutex/uncontended] then "value/store_slow" uses [
+    VALUE_STORE = "value/store" uses [mutex/uncontended, value/write] then "value/store_slow" uses [
         common, steps, queue/operations, mutex/values, mutex/handoff, mutex/ending, mutex/release
     ];
+    VALUE_STORE_LONG = "value/store_long" uses [value/write];
 
     BATCH_TAKE = "batch/take" uses [common];
 }

@@ -12,11 +12,14 @@
 //!
 //! A grant that is rolled back never gets a guard. It therefore emits no event and starts no
 //! cooldown, and the next holder sees the predecessor that this one would have seen.
+//!
+//! The last mutex can go through the local queue, so that threads hand it to each other. A thread
+//! waits in that queue only while it holds all the others, which keeps the order of the locks.
 
 use std::collections::VecDeque;
-use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
+use std::{iter, mem};
 
 use crossbeam_channel::Receiver;
 
@@ -24,16 +27,16 @@ use super::RawLock;
 use super::call::Call;
 use super::deadline::{before_rollbacks, hurried};
 use super::last_seen::Obstacle;
-use super::waiter::{Leftover, Rollbacks, Waiter};
+use super::waiter::{Leftover, Rollbacks, Waiter, wait_for_turn};
 use crate::backend::{Hazard, TopologyKind};
 use crate::error::{Error, ErrorKind, LossReason, Result};
-use crate::protocol::{Inspect, MutexSpec, Question};
+use crate::protocol::{AcquireSpec, Inspect, Question};
 use crate::raw::client::ClientInner;
 use crate::raw::guard::RawGuard;
 use crate::raw::guard::release::{PendingRelease, send_all};
 use crate::raw::lease::Lease;
-use crate::raw::local_queue::Turn;
-use crate::raw::request::{AcquireRequest, Acquisition, Admission};
+use crate::raw::local_queue::{QueueHead, Turn};
+use crate::raw::request::{AcquireRequest, Acquisition, Admission, Queueing};
 use crate::timing::RETRY_DELAY;
 use crate::transport::{Failure, Pipeline};
 use crate::util::signal::Signal;
@@ -55,7 +58,14 @@ impl RawMultiGuard {
     ///
     /// Each lock is held during the wait for the next, so all callers must use the same order.
     /// Otherwise, two of them could each hold the lock that the other is waiting for.
-    pub(crate) fn acquire(locks: &[RawLock], wait: &Wait) -> Result<Self> {
+    ///
+    /// `spec` is given the index of a lock, and `queueing` applies only to the last one.
+    pub(crate) fn acquire<S: AcquireSpec<Done = !>>(
+        locks: &[RawLock],
+        spec: impl Fn(usize) -> S,
+        queueing: Queueing,
+        wait: &Wait,
+    ) -> Result<Self> {
         let (mut call, requests) = RawLock::start_all(locks, wait)?;
         let client = call.client;
         let mut all = Self::default();
@@ -69,7 +79,6 @@ impl RawMultiGuard {
             }
             let waits =
                 call.deadline.waits_for_holder() && !call.deadline.has_passed(Instant::now());
-            let turn = Turn::unqueued();
             while all.guards.len() < locks.len() {
                 let held = all.guards.len();
                 let next = if waits {
@@ -77,15 +86,30 @@ impl RawMultiGuard {
                 } else {
                     next_without_waiting(client, &requests, held)
                 };
-                // After a wait, even a single mutex goes through the multiplexer, which the polls
-                // have kept busy. A pooled connection has been idle, and may need a `PING` first.
-                let pipeline = if waits && held > 0 {
-                    Pipeline::eager()
-                } else {
-                    Pipeline::new(next.len())
-                };
-                let mut round = Round::begin(next, call, &turn, pipeline);
-                if let Err(error) = all.add(&mut round, &requests, call) {
+                let mut round = Round::new(call);
+                let is_queued = queueing == Queueing::Local && held + next.len() == locks.len();
+                let result = take_turn(next, is_queued, call).and_then(|(next, mut turn)| {
+                    if let Some(acquisition) = turn.handoff.take() {
+                        return all.add(acquisition, turn.head, &requests, call);
+                    }
+                    // After a wait, even a single mutex goes through the multiplexer, which the
+                    // polls have kept busy. A pooled connection has been idle, and may need a `PING`.
+                    let pipeline = if waits && held > 0 {
+                        Pipeline::eager()
+                    } else {
+                        Pipeline::new(next.len())
+                    };
+                    round.begin(next, (held..).map(&spec), turn, pipeline);
+                    round.try_for_each(|result| {
+                        let (acquisition, head) = result?;
+                        all.add(acquisition, head, &requests, call)
+                    })
+                });
+                // The loss of an earlier lock cancels the wait. The caller needs to hear of the
+                // loss, rather than of a cancellation that it never asked for. A plain `check` would
+                // wait for an exit, which in turn waits for this call.
+                let check = all.leases.iter().try_for_each(Lease::check_promptly);
+                if let Err(error) = check.and(result) {
                     let request = &requests[all.guards.len().min(locks.len() - 1)];
                     all.roll_back_with(round, &error, call);
                     return Err(call.report_failure(&request.keys, error));
@@ -95,35 +119,40 @@ impl RawMultiGuard {
         })
     }
 
-    /// Adds the mutexes that `round` acquires, and checks that the earlier ones are still held.
-    fn add(&mut self, round: &mut Round, requests: &[AcquireRequest], call: &Call) -> Result<()> {
-        let result = round.try_for_each(|acquisition| {
-            let index = self.guards.len();
-            let request = requests[index].clone();
-            let ended = self.ended.clone();
-            let waited = call.deadline.started_at.elapsed();
-            let guard = RawGuard::new(call.client, request, acquisition?, None, ended, waited);
-            self.leases.push(guard.lease().clone());
-            self.guards.push(guard);
-            if call.seen.borrow().suspects_data_loss {
-                recheck(&self.leases[..index], call)?;
-            }
-            if self.guards.len() < requests.len() {
-                call.check_cancelled()
-            } else {
-                call.client.context.exit.check_not_requested()
-            }
-        });
-        // The loss of an earlier lock cancels the wait. The caller needs to hear of the loss,
-        // rather than of a cancellation that it never asked for. A plain `check` would wait for an
-        // exit, which in turn waits for this call.
-        self.leases.iter().try_for_each(Lease::check_promptly)?;
-        result
+    /// Adds the guard of the next mutex. Fails if the call must not continue.
+    fn add(
+        &mut self,
+        acquisition: Acquisition,
+        head: Option<QueueHead>,
+        requests: &[AcquireRequest],
+        call: &Call,
+    ) -> Result<()> {
+        let index = self.guards.len();
+        let request = requests[index].clone();
+        let ended = self.ended.clone();
+        let waited = call.deadline.started_at.elapsed();
+        let guard = RawGuard::new(call.client, request, acquisition, head, ended, waited);
+        self.leases.push(guard.lease().clone());
+        self.guards.push(guard);
+        if call.seen.borrow().suspects_data_loss {
+            recheck(&self.leases[..index], call)?;
+        }
+        if self.guards.len() < requests.len() {
+            call.check_cancelled()
+        } else {
+            call.client.context.exit.check_not_requested()
+        }
+    }
+
+    /// Returns the guards, in the order of their locks.
+    #[cfg(feature = "serde")]
+    pub(crate) fn into_guards(mut self) -> Vec<RawGuard> {
+        mem::take(&mut self.guards)
     }
 
     /// Rolls back the locks of a call that has failed, and the attempts of its last `round`. They
     /// share one round trip, because an exit may not leave time for a second.
-    fn roll_back_with(mut self, mut round: Round<'_>, error: &Error, call: &Call) {
+    fn roll_back_with(mut self, mut round: Round<impl AcquireSpec>, error: &Error, call: &Call) {
         round.abandon();
         let cutoff = match error.kind() {
             ErrorKind::Cancelled => Some(hurried(call.cutoff())),
@@ -176,6 +205,25 @@ impl Drop for RawMultiGuard {
     }
 }
 
+/// Returns the mutexes of the next round, and the turn at the last of them.
+///
+/// If the last of `next` `is_queued` and its local queue is in use, it is left to a later round,
+/// unless it is the only one. Likewise, a round that has to wait for an earlier one drops the turn.
+fn take_turn<'a>(
+    next: &'a [AcquireRequest],
+    is_queued: bool,
+    call: &Call,
+) -> Result<(&'a [AcquireRequest], Turn)> {
+    match next {
+        [last] if is_queued => Ok((next, wait_for_turn(last, call)?)),
+        [earlier @ .., last] if is_queued => {
+            let turn = call.client.local_queues.try_enter(&last.keys.lock);
+            Ok(turn.map_or((earlier, Turn::unqueued()), |turn| (next, turn)))
+        }
+        _ => Ok((next, Turn::unqueued())),
+    }
+}
+
 /// Whether `requests` are for different slots of a cluster, and so perhaps for different shards.
 fn spans_slots(client: &ClientInner, requests: &[AcquireRequest]) -> bool {
     let slot = |request: &AcquireRequest| slot_of(&*request.keys.lock);
@@ -203,9 +251,9 @@ fn next_without_waiting<'a>(
 
 /// Yields the result of each mutex in order, and ends after the first that has had to wait.
 /// Dropping it rolls back the attempts that are left, and waits for all of its rollbacks.
-struct Round<'a> {
+struct Round<'a, S: AcquireSpec> {
     call: &'a Call<'a>,
-    waiters: VecDeque<Waiter<'a, MutexSpec>>,
+    waiters: VecDeque<Waiter<'a, S>>,
     /// What the mutex that has failed needs to have rolled back.
     failed: Option<Leftover>,
     /// The cutoff of the mutex whose turn it is.
@@ -214,29 +262,36 @@ struct Round<'a> {
     rollbacks: Vec<Rollbacks<'a>>,
 }
 
-impl<'a> Round<'a> {
-    fn begin(
-        requests: &'a [AcquireRequest],
-        call: &'a Call<'a>,
-        turn: &'a Turn,
-        mut pipeline: Pipeline,
-    ) -> Self {
-        let mut waiters = VecDeque::new();
-        for request in requests {
-            let mut waiter = Waiter::new(request, MutexSpec, call, turn);
-            waiter.begin(&mut pipeline);
-            waiters.push_back(waiter);
-        }
-        // This sends the attempts.
-        drop(pipeline);
-        waiters.iter_mut().for_each(Waiter::advance);
+impl<'a, S: AcquireSpec> Round<'a, S> {
+    fn new(call: &'a Call<'a>) -> Self {
         Self {
             call,
-            waiters,
+            waiters: VecDeque::new(),
             failed: None,
             cutoff: call.cutoff(),
             rollbacks: Vec::new(),
         }
+    }
+
+    /// `turn` is that of the last of `requests`.
+    fn begin(
+        &mut self,
+        requests: &'a [AcquireRequest],
+        specs: impl Iterator<Item = S>,
+        turn: Turn,
+        mut pipeline: Pipeline,
+    ) {
+        let unqueued = iter::repeat_with(Turn::unqueued).take(requests.len() - 1);
+        let turns = unqueued.chain([turn]);
+        for ((request, spec), turn) in requests.iter().zip(specs).zip(turns) {
+            let mut waiter = Waiter::new(request, spec, self.call, turn);
+            waiter.begin(&mut pipeline);
+            self.waiters.push_back(waiter);
+        }
+        // This sends the attempts.
+        drop(pipeline);
+        self.waiters.iter_mut().for_each(Waiter::advance);
+        self.cutoff = self.call.cutoff();
     }
 
     /// Ends the round, and sends the rollbacks of its attempts without waiting for their replies.
@@ -267,8 +322,8 @@ impl<'a> Round<'a> {
     }
 }
 
-impl Iterator for Round<'_> {
-    type Item = Result<Acquisition, Failure>;
+impl<S: AcquireSpec<Done = !>> Iterator for Round<'_, S> {
+    type Item = Result<(Acquisition, Option<QueueHead>), Failure>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut waiter = self.waiters.pop_front()?;
@@ -284,11 +339,11 @@ impl Iterator for Round<'_> {
         if result.is_err() {
             self.failed = waiter.leftover();
         }
-        Some(result.map(|Admission::Granted(acquisition)| acquisition))
+        Some(result.map(|Admission::Granted(acquisition)| (acquisition, waiter.turn.head)))
     }
 }
 
-impl Drop for Round<'_> {
+impl<S: AcquireSpec> Drop for Round<'_, S> {
     fn drop(&mut self) {
         self.abandon();
     }

@@ -13,7 +13,6 @@
 //! | A shared value that has not been written | Yes, as in the next row | `max_outage` | At the limit |
 //! | A shared value that may have been | Yes, to find its receipt | The same, but only for the rest of the lease or one I/O timeout | Before the limit |
 
-use std::mem;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -24,7 +23,7 @@ use super::RawGuard;
 use super::release::{interpret, release_command};
 use crate::backend::{Backend, Hazard, TopologyKind};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
-use crate::protocol::{Cleanup, Expected, Fence, Outcome, Ownership, Transaction};
+use crate::protocol::{Cleanup, Fence, Outcome, Ownership, Transaction};
 use crate::raw::client::ClientInner;
 #[cfg(feature = "serde")]
 use crate::raw::lease::LeaseState;
@@ -46,18 +45,8 @@ use crate::wait::Wait;
 /// 2. Thread B drops the guard, and hands the lock off to thread C.
 /// 3. The server finds the owner ID that A expects, and commits during C's critical section.
 pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
-    transaction_if(leases, None, pipeline)
-}
-
-/// Like [`transaction`], but also only if a shared value is as `expected`. This one gives up at
-/// its second abort, with `LeaseTooShort`.
-pub(crate) fn transaction_if<T: FromRedisValue>(
-    leases: &[&Lease],
-    expected: Option<&Expected>,
-    pipeline: &Pipeline,
-) -> Result<T> {
     let first = leases[0];
-    let result = commit_fenced(leases, expected, pipeline);
+    let result = commit_fenced(leases, pipeline);
     first.delay_error(result.map_err(|error| error.or_about(first.subject())))
 }
 
@@ -112,18 +101,10 @@ struct Patience<'a> {
     interruption: Option<&'a Signal>,
 }
 
-fn commit_fenced<T: FromRedisValue>(
-    leases: &[&Lease],
-    expected: Option<&Expected>,
-    pipeline: &Pipeline,
-) -> Result<T> {
+fn commit_fenced<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
     let first = &leases[0].state;
-    let fences = leases.iter().map(|lease| Fence {
-        keys: lease.keys().clone(),
-        owner: lease.state.owner(),
-    });
-    let mut transaction = Transaction::fenced(fences.collect(), pipeline)?;
-    transaction.expected = expected;
+    let fences = leases.iter().map(|lease| fence_of(lease));
+    let transaction = Transaction::fenced(fences.collect(), pipeline)?;
     let backend = first.backend()?;
     let patience = Patience {
         max_outage: first.policy().max_outage(),
@@ -131,6 +112,13 @@ fn commit_fenced<T: FromRedisValue>(
         interruption: Some(&first.ended),
     };
     commit(&backend, &first.context, leases, &transaction, patience)
+}
+
+pub(super) fn fence_of(lease: &Lease) -> Fence {
+    Fence {
+        keys: lease.keys().clone(),
+        owner: lease.state.owner(),
+    }
 }
 
 /// `leases` are those of the transaction's fences.
@@ -156,7 +144,6 @@ fn commit<T: FromRedisValue>(
     let cutoff = timeout_at.filter(|at| *at > Instant::now());
     let cutoff = cutoff.and_then(|at| at.checked_add(MAX_OVERRUN));
     let mut last_error: Option<Error> = None;
-    let mut has_aborted = false;
     loop {
         leases.iter().try_for_each(|lease| lease.check_promptly())?;
         if last_error.is_some() && interruption.is_some_and(Signal::is_sent) && leases.is_empty() {
@@ -189,19 +176,12 @@ fn commit<T: FromRedisValue>(
         let budget = backend.budget().capped_at(cutoff);
         let failure = match primaries.transact(transaction, round_trips, budget) {
             Ok(Commit::Committed(results)) => return transaction.decode(results),
-            Ok(Commit::Unmet(index)) if let Some(lease) = leases.get(index) => {
-                return Err(lease.state.lose(LossReason::Revoked));
-            }
-            Ok(Commit::Unmet(_)) => return Err(Expected::unmet()),
+            Ok(Commit::Unmet(index)) => return Err(leases[index].state.lose(LossReason::Revoked)),
             // The transaction watches the lock keys, so even a renewal aborts it. If a lock was
             // lost instead, the next attempt finds out.
             Ok(Commit::Aborted) => {
                 let message = "renewals kept aborting the transaction";
-                let error = Error::new(ErrorKind::LeaseTooShort, message);
-                if transaction.expected.is_some() && mem::replace(&mut has_aborted, true) {
-                    return Err(error);
-                }
-                last_error = Some(error);
+                last_error = Some(Error::new(ErrorKind::LeaseTooShort, message));
                 continue;
             }
             Ok(Commit::Unreplicated(failure)) => return Err(failure.into_write_error()),

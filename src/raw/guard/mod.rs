@@ -11,7 +11,7 @@ pub(super) mod commit;
 pub(super) mod reentrant;
 pub(super) mod release;
 #[cfg(feature = "serde")]
-mod store;
+pub(super) mod store;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
-//! A release that writes a shared value in the same script.
+//! A release that writes shared values in the same script.
 //!
-//! The watchdog is joined before each attempt, as for any release. But the lease ends only once the
+//! Each watchdog is joined before each attempt, as for any release. But the lease ends only once the
 //! script has a result, because a retry may still need it:
 //!
 //! | The attempts so far | Until the next one | Retried for |
@@ -11,74 +11,128 @@
 //! The first attempt may overlap with the stores of other threads, as `raw/value_turn.rs` explains.
 //! Any further one waits until the earlier stores are confirmed.
 
-use std::sync::Arc;
+use std::iter;
 use std::time::Instant;
 
 use super::RawGuard;
-use super::commit::{Retries, end_leases};
-use super::release::{can_hand_off, hand_off, interpret};
+use super::commit::{Retries, end_leases, fence_of};
+use super::release::{can_hand_off, hand_off, interpret, send_all};
 use crate::backend::{Backend, Hazard};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{
-    Change, Expected, Owner, Ownership, Store, StoreReply, holder_beside, mutex_conflict,
+    Expected, Owner, Ownership, Store, StoreReply, ValueSpec, Write, holder_beside, mutex_conflict,
 };
 use crate::raw::local_queue::Offer;
 use crate::raw::value_turn::{Fate, Reading, Stage, ValueTurn};
+use crate::raw::{Lease, Queueing, RawLock, RawMultiGuard};
 use crate::transport::{Budget, Cause, Command, Failure, Pipeline, Subscriber};
+use crate::wait::Wait;
 
-impl RawGuard {
-    /// Returns the shared value, if it has come with the lock. Fails if that is already known not
-    /// to have been stored.
-    pub(crate) fn take_reading(&mut self) -> Result<Option<Reading>> {
-        if self.turn.pending_place().is_none() {
+/// The locks of one update. Dropping this releases those that are still held, in one round trip.
+pub(crate) struct ValueGuard {
+    /// The last lock that was taken. It carries the turn and the receipt, as if it were alone.
+    anchor: RawGuard,
+    others: Vec<RawGuard>,
+}
+
+impl Drop for ValueGuard {
+    fn drop(&mut self) {
+        let held = self.guards_mut().filter(|guard| guard.held.is_some());
+        let releases: Vec<_> = held.map(|guard| guard.end_used(None)).collect();
+        if !releases.is_empty() {
+            let _ = send_all(releases, None);
+        }
+    }
+}
+
+impl ValueGuard {
+    /// Acquires `locks`, from the last to the first. That one is the anchor, and every list of an
+    /// update has this order.
+    pub(crate) fn acquire(locks: &[(&RawLock, ValueSpec)], wait: &Wait) -> Result<Self> {
+        if let [(lock, spec)] = locks {
+            return Ok(Self {
+                anchor: lock.lock(spec.clone(), Queueing::Local, wait)?,
+                others: Vec::new(),
+            });
+        }
+        let in_order: Vec<_> = locks.iter().rev().map(|it| it.0.clone()).collect();
+        let spec = |index: usize| locks[locks.len() - 1 - index].1.clone();
+        let set = RawMultiGuard::acquire(&in_order, spec, Queueing::Local, wait)?;
+        let mut guards = set.into_guards().into_iter().rev();
+        Ok(Self {
+            anchor: guards.next().expect("an update has a value"),
+            others: guards.collect(),
+        })
+    }
+
+    fn guards_mut(&mut self) -> impl Iterator<Item = &mut RawGuard> {
+        iter::once(&mut self.anchor).chain(&mut self.others)
+    }
+
+    pub(crate) fn leases(&self) -> Vec<&Lease> {
+        let guards = iter::once(&self.anchor).chain(&self.others);
+        guards.map(RawGuard::lease).collect()
+    }
+
+    /// Returns each value, if it has come with its lock. Fails if that of the anchor is already known
+    /// not to have been stored.
+    pub(crate) fn take_readings(&mut self) -> Result<Vec<Option<Reading>>> {
+        if self.anchor.turn.pending_place().is_none() {
             self.catch_up()?;
         }
         // After an ordinary handoff, the next thread needs a transaction to read the value.
         if self.may_be_behind_shards() {
-            self.turn.stage = Stage::Closed;
+            self.anchor.turn.stage = Stage::Closed;
         }
-        Ok(self.turn.take_reading())
+        Ok(self
+            .guards_mut()
+            .map(|guard| guard.turn.take_reading())
+            .collect())
     }
 
     /// Blocks until the earlier stores of the turn have a result. Fails if they have failed.
     pub(crate) fn catch_up(&mut self) -> Result<()> {
-        let result = self.await_earlier();
-        self.lease.delay_error(result)
+        let result = self.anchor.await_earlier();
+        self.anchor.lease.delay_error(result)
     }
 
     /// Whether [`check_shard`](Self::check_shard) could fail.
     pub(crate) fn may_be_behind_shards(&self) -> bool {
-        let primaries = self.client.backend.primaries();
+        let primaries = self.anchor.client.backend.primaries();
         primaries.is_ok_and(|it| it.possible_proxy().is_some())
     }
 
-    /// Fails if a proxy keeps the value at `key` on another server than its lock, because it
-    /// ignores hash tags. The lock's scripts would then see a value that nobody else does.
-    pub(crate) fn check_shard(&self, key: &str, budget: Budget) -> Result<()> {
-        let Some(node) = self.client.backend.primaries()?.possible_proxy() else {
+    /// Fails if a proxy keeps the value at `key` on another server than the lock with `index`.
+    /// The lock's scripts would then see a value that nobody else does.
+    pub(crate) fn check_shard(&self, key: &str, index: usize, budget: Budget) -> Result<()> {
+        let lease = self.leases()[index];
+        let Some(node) = self.anchor.client.backend.primaries()?.possible_proxy() else {
             return Ok(());
         };
-        let holder = node.query(&holder_beside(key, self.lease.keys()), budget)?;
+        let holder = node.query(&holder_beside(key, lease.keys()), budget)?;
         let holder = redis::from_redis_value::<String>(holder).unwrap_or_default();
-        if Owner::parse(&holder) == Some(self.lease.state.owner()) {
+        if Owner::parse(&holder) == Some(lease.state.owner()) {
             return Ok(());
         }
-        self.lease.verify()?;
+        lease.verify()?;
         let message = format!(
-            "{} keeps the value and its lock on different servers",
+            "{} keeps a value and its lock on different servers",
             node.address()
         );
-        let hint = "enable hash tags in the proxy, such as hash_tag: \"{}\" in twemproxy";
+        let hint = "enable hash tags in the proxy, such as hash_tag: \"{}\" in twemproxy, and give \
+                    the values of one update the same tag";
         Err(Error::new(ErrorKind::Unsupported, message).with_hint(hint))
     }
 
     /// Ends an update that writes nothing, and offers what it has read to the `next` thread. Fails
     /// if that value is not known to be stored.
     pub(crate) fn leave_unchanged(mut self, next: Option<Reading>) -> Result<()> {
-        let lease = self.lease.clone();
-        let result = self.try_pass_on(next).and_then(|()| self.await_earlier());
-        if self.turn.stage == Stage::HandedOff {
-            self.conclude_release();
+        let lease = self.anchor.lease.clone();
+        let result = self
+            .try_pass_on(next)
+            .and_then(|()| self.anchor.await_earlier());
+        if self.anchor.turn.stage == Stage::HandedOff {
+            self.anchor.conclude_release();
         }
         drop(self);
         lease.delay_error(result)
@@ -87,49 +141,44 @@ impl RawGuard {
     /// Hands the lease off with an unchanged value, if a thread is waiting for it.
     fn try_pass_on(&mut self, next: Option<Reading>) -> Result<()> {
         if let Some(reading) = next
-            && self.lease.is_held()
+            && self.anchor.lease.is_held()
             && self.has_successor(&reading)
         {
-            self.join_watchdog()?;
-            self.pass_on(self.turn.after_read(reading));
+            self.join_watchdogs()?;
+            self.pass_on(self.anchor.turn.after_read(reading));
         }
         Ok(())
     }
 
-    /// Applies `change` to the shared value at `key` if that is as `expected`. Releases the lock,
-    /// or hands it off with the `next` value. Returns whether a deleted value existed.
-    pub(crate) fn store(
-        mut self,
-        key: Arc<str>,
-        change: Change,
-        expected: Option<Expected>,
-        next: Option<Reading>,
-    ) -> Result<bool> {
-        let lease = self.lease.clone();
+    /// Applies `writes`, which has one for each lock, if all values are as expected. Releases the
+    /// locks, or hands the anchor off with its `next` value. Returns whether a deleted value existed.
+    pub(crate) fn store(mut self, writes: Vec<Write>, next: Option<Reading>) -> Result<bool> {
+        let lease = self.anchor.lease.clone();
         let mut command = Store {
-            keys: lease.keys().clone(),
-            owner: lease.state.owner(),
-            client: self.client.backend.subscription.channel(),
-            key,
-            change,
-            expected,
+            locks: self.leases().into_iter().map(fence_of).collect(),
+            writes,
+            client: self.anchor.client.backend.subscription.channel(),
             place: lease.state.acquisition.handoffs,
             after: None,
             releases: true,
             is_migrating: false,
         };
-        let error = match self.send_overlapping(&mut command, next) {
+        let result = self.send_overlapping(&mut command, next);
+        let lease_at = |index: usize| self.leases().get(index).copied().unwrap_or(&lease);
+        let error = match result {
             Ok(StoreReply::Stored {
                 existed,
                 is_released,
+                are_others_released,
             }) => {
-                self.finish_stored(is_released);
+                self.finish_stored(is_released, are_others_released);
                 return Ok(existed);
             }
-            Ok(StoreReply::Mutex) => mutex_conflict(&command.key),
-            Ok(StoreReply::Changed | StoreReply::Early) => Expected::unmet(),
-            Ok(StoreReply::NotHeld) => match lease.check_promptly() {
-                Ok(()) => lease.state.lose(LossReason::Revoked),
+            Ok(StoreReply::Mutex) => mutex_conflict(&command.writes[0].key),
+            Ok(StoreReply::Early) => Expected::unmet(),
+            Ok(StoreReply::Changed(index)) => Expected::unmet().about(lease_at(index).subject()),
+            Ok(StoreReply::NotHeld(index)) => match lease_at(index).check_promptly() {
+                Ok(()) => lease_at(index).state.lose(LossReason::Revoked),
                 Err(loss) => loss,
             },
             Err(error) => error,
@@ -138,30 +187,35 @@ impl RawGuard {
         lease.delay_error(Err(error.or_about(lease.subject())))
     }
 
-    /// Ends the guard after its store. If the lock has been neither released nor handed off, this
-    /// releases it.
-    fn finish_stored(mut self, is_released: bool) {
+    /// Ends the guard after its store. This releases any lock that has been neither released nor
+    /// handed off.
+    fn finish_stored(mut self, is_released: bool, are_others_released: bool) {
         // The earlier stores have been applied, whatever their own threads find out.
-        self.turn.await_earlier();
-        self.turn.decide(Fate::Stored);
-        if is_released || self.turn.stage == Stage::HandedOff {
-            self.conclude_release();
+        self.anchor.turn.await_earlier();
+        self.anchor.turn.decide(Fate::Stored);
+        if is_released || self.anchor.turn.stage == Stage::HandedOff {
+            self.anchor.conclude_release();
+        }
+        if are_others_released {
+            self.others.iter_mut().for_each(RawGuard::conclude_release);
         }
     }
 
     /// Ends the guard after its store has failed. The fate comes first, because the end of a guard
     /// calls the logger, which may block.
     fn finish_failed(mut self) {
-        if self.turn.stage != Stage::HandedOff {
+        if self.anchor.turn.stage != Stage::HandedOff {
             return;
         }
-        let _ = self.await_earlier();
-        if let Some(watchdog) = self.stop_watchdog() {
-            watchdog.join(self.client.backend.config.timeouts.io);
+        let _ = self.anchor.await_earlier();
+        if let Some(watchdog) = self.anchor.stop_watchdog() {
+            watchdog.join(self.anchor.client.backend.config.timeouts.io);
         }
-        let loss = self.lease.check_promptly().err();
+        let loss = self.anchor.lease.check_promptly().err();
         let reason = loss.and_then(|loss| loss.loss_reason());
-        self.turn.decide(reason.map_or(Fate::Failed, Fate::Lost));
+        self.anchor
+            .turn
+            .decide(reason.map_or(Fate::Failed, Fate::Lost));
     }
 
     /// Sends `command`, and overlaps it with the stores before and after it where there is room.
@@ -170,17 +224,20 @@ impl RawGuard {
         command: &mut Store,
         next: Option<Reading>,
     ) -> Result<StoreReply> {
-        self.lease.check_promptly()?;
+        self.leases()
+            .into_iter()
+            .try_for_each(Lease::check_promptly)?;
         let len = command.sent_len();
-        if self.turn.has_room_for(len) {
-            command.after = self.turn.pending_place();
+        if self.anchor.turn.has_room_for(len) {
+            command.after = self.anchor.turn.pending_place();
         }
         if command.after.is_none() {
-            self.await_earlier()?;
+            self.anchor.await_earlier()?;
         }
-        self.turn.stage = Stage::Closed;
+        self.anchor.turn.stage = Stage::Closed;
         // The next thread's store will probably be about as long.
-        let next = next.filter(|next| self.turn.has_room_for(2 * len) && self.has_successor(next));
+        let next =
+            next.filter(|next| self.anchor.turn.has_room_for(2 * len) && self.has_successor(next));
         if next.is_none() && command.after.is_none() {
             return self.send_store(command);
         }
@@ -192,26 +249,26 @@ impl RawGuard {
         match result {
             Ok(reply @ StoreReply::Stored { .. }) => Ok(reply),
             Err(failure) if failure.delivery == Delivery::MaybeApplied => {
-                if self.await_earlier().is_err() {
-                    return Err(end_leases(&[&self.lease], &failure));
+                if self.anchor.await_earlier().is_err() {
+                    return Err(end_leases(&self.leases(), &failure));
                 }
                 // Nothing renews the lease now, and pauses would add up along the turn. This
                 // attempt therefore has none.
-                let give_up_at = Retries::during_outage(&self.lease.state).give_up_at;
-                let backend = &self.client.backend;
+                let give_up_at = Retries::during_outage(&self.anchor.lease.state).give_up_at;
+                let backend = &self.anchor.client.backend;
                 let budget = backend.budget();
                 let primaries = backend.primaries()?;
                 let result = primaries.send(command, failure.delivery, budget, &budget);
                 result.or_else(|failure| self.settle(command, failure, give_up_at))
             }
             Ok(StoreReply::Early) | Err(_) => {
-                self.restart_watchdog();
-                self.await_earlier()?;
+                self.guards_mut().for_each(RawGuard::restart_watchdog);
+                self.anchor.await_earlier()?;
                 self.send_store(command)
             }
             Ok(refusal) => {
                 // Losing the lease starts the client's next turn, so that has to wait too.
-                let _ = self.await_earlier();
+                let _ = self.anchor.await_earlier();
                 Ok(refusal)
             }
         }
@@ -226,14 +283,14 @@ impl RawGuard {
         len: usize,
         next: Option<Reading>,
     ) -> Result<Result<StoreReply, Failure>> {
-        self.join_watchdog()?;
-        let backend = self.client.backend.clone();
+        self.join_watchdogs()?;
+        let backend = self.anchor.client.backend.clone();
         let budget = self.budget_for_store();
         command.releases = next.is_none();
         let primaries = backend.primaries()?;
         let reply = primaries.begin(command.clone(), budget, &mut Pipeline::eager());
         if let Some(reading) = next {
-            let turn = self.turn.after_store(command.place, len, reading);
+            let turn = self.anchor.turn.after_store(command.place, len, reading);
             self.pass_on(turn);
         }
         Ok(reply(budget))
@@ -241,7 +298,7 @@ impl RawGuard {
 
     /// Whether the next waiting thread can take over the lease together with `reading`.
     fn has_successor(&self, reading: &Reading) -> bool {
-        let state = &self.lease.state;
+        let state = &self.anchor.lease.state;
         let offer = Offer {
             options: &state.request.options,
             as_of: Some(reading.as_of),
@@ -249,41 +306,29 @@ impl RawGuard {
         let registrations = state.registrations.lock();
         let head = registrations.queue_head.as_ref();
         head.is_some_and(|head| head.has_successor(offer))
-            && can_hand_off(state, self.client.settings.local_handoff)
+            && can_hand_off(state, self.anchor.client.settings.local_handoff)
     }
 
     /// Hands the lease off with `turn`, unless the next thread has given up in the meantime. Unlike
     /// an ordinary handoff, this keeps the guard, because a retry may still need the lease.
     fn pass_on(&mut self, turn: ValueTurn) {
         // The next thread must not find this one in the wait-for graph.
-        self.unbind();
-        let state = &self.lease.state;
+        self.anchor.unbind();
+        let state = &self.anchor.lease.state;
         if let Some(head) = &mut state.registrations.lock().queue_head
             && hand_off(head, state, None, turn)
         {
-            self.turn.stage = Stage::HandedOff;
+            self.anchor.turn.stage = Stage::HandedOff;
         }
-    }
-
-    /// Ends the lease, whose lock the script has released or a later thread holds.
-    ///
-    /// The lock was held until then, but the reply may have waited for replicas past the deadline.
-    /// Moving that avoids the report of a loss. It is safe because nothing uses the lease any longer.
-    fn conclude_release(&mut self) {
-        let state = &self.lease.state;
-        let now = state.context.clock.now();
-        state.deadline.raise(now + state.policy().ttl());
-        let verdict = interpret(Ok(Ownership::Held), Hazard::None, || None);
-        self.end_used(None).conclude(verdict);
     }
 
     /// Sends `command`, and rides out an outage as a transaction does.
     fn send_store(&mut self, command: &mut Store) -> Result<StoreReply> {
-        let state = self.lease.state.clone();
-        let backend = self.client.backend.clone();
+        let state = self.anchor.lease.state.clone();
+        let backend = self.anchor.client.backend.clone();
         let mut retries = Retries::during_outage(&state);
         loop {
-            self.join_watchdog()?;
+            self.join_watchdogs()?;
             let failure = match attempt(&backend, command, self.budget_for_store()) {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
@@ -294,37 +339,20 @@ impl RawGuard {
             if !failure.is_transient() || !retries.has_time_at(Instant::now()) {
                 return Err(failure.error);
             }
-            self.restart_watchdog();
+            self.guards_mut().for_each(RawGuard::restart_watchdog);
             retries.pause()?;
         }
     }
 
     /// Nothing renews the lease during a store, so a dead connection must leave time for another.
     fn budget_for_store(&self) -> Budget {
-        let timeouts = self.client.backend.config.timeouts;
-        timeouts.budget_within(self.lease.state.remaining() / 2)
+        let timeouts = self.anchor.client.backend.config.timeouts;
+        let remaining = self.leases().into_iter().map(|it| it.state.remaining());
+        timeouts.budget_within(remaining.min().unwrap_or_default() / 2)
     }
 
-    fn restart_watchdog(&mut self) {
-        if let Some((slot, _)) = &mut self.held {
-            *slot = self.client.starter.watch(self.lease.state.clone());
-        }
-    }
-
-    /// Stops and joins the watchdog. Fails if the lease is lost.
-    fn join_watchdog(&mut self) -> Result<()> {
-        self.lease.check_promptly()?;
-        let state = self.lease.state.clone();
-        let watchdog = self.stop_watchdog();
-        // A renewal times out before the lease does, so only a stalled thread stays unjoined.
-        if let Some(unjoined) = watchdog.and_then(|watchdog| watchdog.join(state.remaining())) {
-            let loss = state.lose(LossReason::Expired);
-            let mut release = self.end_used(None);
-            release.watchdog = Some(unjoined);
-            let _ = release.send(None);
-            return Err(loss);
-        }
-        self.lease.check_promptly()
+    fn join_watchdogs(&mut self) -> Result<()> {
+        self.guards_mut().try_for_each(RawGuard::join_watchdog)
     }
 
     /// Resends `command` after a `failure` that leaves its outcome unknown. The script either finds
@@ -336,8 +364,8 @@ impl RawGuard {
         mut failure: Failure,
         give_up_at: Instant,
     ) -> Result<StoreReply> {
-        let state = &self.lease.state;
-        let backend = &self.client.backend;
+        let state = &self.anchor.lease.state;
+        let backend = &self.anchor.client.backend;
         let timeout = state.remaining().max(backend.config.timeouts.io);
         let mut retries = Retries::during_outage(state);
         retries.give_up_at = give_up_at.min(Instant::now() + timeout);
@@ -368,7 +396,44 @@ impl RawGuard {
             // The primary has the write, but `min_replicas` is not met.
             return Err(failure.into_write_error());
         }
-        Err(end_leases(&[&self.lease], &failure))
+        Err(end_leases(&self.leases(), &failure))
+    }
+}
+
+/// The steps of a store that concern one lock.
+impl RawGuard {
+    /// Ends the lease, whose lock the script has released or a later thread holds.
+    ///
+    /// The lock was held until then, but the reply may have waited for replicas past the deadline.
+    /// Moving that avoids the report of a loss. It is safe because nothing uses the lease any longer.
+    fn conclude_release(&mut self) {
+        let state = &self.lease.state;
+        let now = state.context.clock.now();
+        state.deadline.raise(now + state.policy().ttl());
+        let verdict = interpret(Ok(Ownership::Held), Hazard::None, || None);
+        self.end_used(None).conclude(verdict);
+    }
+
+    fn restart_watchdog(&mut self) {
+        if let Some((slot, _)) = &mut self.held {
+            *slot = self.client.starter.watch(self.lease.state.clone());
+        }
+    }
+
+    /// Stops and joins the watchdog. Fails if the lease is lost.
+    fn join_watchdog(&mut self) -> Result<()> {
+        self.lease.check_promptly()?;
+        let state = self.lease.state.clone();
+        let watchdog = self.stop_watchdog();
+        // A renewal times out before the lease does, so only a stalled thread stays unjoined.
+        if let Some(unjoined) = watchdog.and_then(|watchdog| watchdog.join(state.remaining())) {
+            let loss = state.lose(LossReason::Expired);
+            let mut release = self.end_used(None);
+            release.watchdog = Some(unjoined);
+            let _ = release.send(None);
+            return Err(loss);
+        }
+        self.lease.check_promptly()
     }
 }
 
@@ -385,7 +450,7 @@ fn attempt(backend: &Backend, command: &mut Store, budget: Budget) -> Result<Sto
     command.is_migrating = true;
     match backend.primaries()?.execute(command, backend.budget()) {
         // Only the whole script can look for a receipt, so only its reply proves a loss.
-        Ok(StoreReply::NotHeld) => Err(failure),
+        Ok(StoreReply::NotHeld(_)) => Err(failure),
         result => result,
     }
 }

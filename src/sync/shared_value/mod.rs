@@ -1,30 +1,27 @@
 //! A value in Redis, together with the lock that protects it.
 
 mod json;
+mod slot;
+mod update;
+mod values;
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::json::Draft;
+use self::slot::Slot;
+pub use self::values::SharedValues;
 use crate::admin::{self, LockInfo};
 use crate::client::Client;
-use crate::error::{Error, ErrorKind, KeyProblem, Result};
-use crate::options::{LockOptions, check_duration};
-use crate::protocol::{
-    Change, Expected, Expiry, Keys, LockKind, MAX_INLINE_LEN, MUTEX_PREFIX_LEN, StoredValue,
-    ValueSpec, check_not_a_mutex, only_if,
-};
-use crate::raw::{Queueing, RawGuard, RawLock, Reading, snapshot, transaction, transaction_if};
+use crate::error::{Error, Result};
+use crate::options::LockOptions;
 use crate::transport::Budget;
-use crate::util::clock::BootTime;
 use crate::wait::Wait;
 #[cfg(doc)]
-use crate::{ClientBuilder, Mutex};
+use crate::{ClientBuilder, ErrorKind, Mutex};
 
 /// A value that processes share through Redis: the distributed counterpart of
 /// [`std::sync::Mutex<T>`].
@@ -35,7 +32,9 @@ use crate::{ClientBuilder, Mutex};
 /// [fenced](crate::guide::fencing#data-in-redis).
 ///
 /// An update takes two round trips: the value arrives with the lock, and the write releases it. A
-/// value of more than 16 KiB takes five, because it is read and written in transactions.
+/// value of more than 16 KiB takes four, because it is read and written in transactions.
+///
+/// To change several values at once, as in a transfer, use [`SharedValues`].
 ///
 /// Unlike the mutex in `std`, this type takes a closure rather than returning a guard, because
 /// dropping a guard could not report a failed write.
@@ -65,7 +64,8 @@ use crate::{ClientBuilder, Mutex};
 /// expires unless you [set an expiry](Self::with_expiry).
 ///
 /// The JSON can have up to 512 MiB, which is the limit of a Redis string, and up to 127 levels of
-/// arrays and objects. Every update reads the whole value, so keep it small.
+/// arrays and objects. An update takes at most 64 MiB, because it reads the whole value, and the
+/// server does nothing else while it hashes that. Keep values small.
 ///
 /// Do not give a [`Mutex`] and a value the same name. They would use the same key, so a write could
 /// destroy the mutex. A call that finds the mutex held fails with [`ErrorKind::KeyConflict`].
@@ -130,12 +130,7 @@ use crate::{ClientBuilder, Mutex};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct SharedValue<T> {
-    raw: RawLock,
-    /// Stores the value. The lock has keys of its own in the same cluster slot.
-    key: Arc<str>,
-    expiry: Option<Duration>,
-    /// Set once the value is known to be on the same server as its lock.
-    is_beside_lock: Arc<OnceLock<()>>,
+    slot: Slot,
     marker: PhantomData<fn() -> T>,
 }
 
@@ -144,12 +139,8 @@ impl Client {
     ///
     /// The [name](crate::ErrorKind::InvalidName) and the options are validated on use.
     pub fn shared_value<T>(&self, name: impl AsRef<str>) -> SharedValue<T> {
-        let name = name.as_ref();
         SharedValue {
-            key: Keys::qualified(&self.inner.settings.namespace, name).into(),
-            raw: RawLock::new(&self.inner, name, LockKind::SharedValue),
-            expiry: None,
-            is_beside_lock: Arc::default(),
+            slot: Slot::new(&self.inner, name.as_ref()),
             marker: PhantomData,
         }
     }
@@ -157,13 +148,19 @@ impl Client {
 
 impl<T> SharedValue<T> {
     /// Applies the lock options that are set in `options`, and keeps the others.
-    ///
-    /// The [TTL](LockOptions::ttl) bounds how long a crashed update blocks the next one. To make
-    /// the value itself expire, use [`with_expiry`](Self::with_expiry).
     #[must_use]
     pub fn with_options(mut self, options: LockOptions) -> Self {
-        self.raw.set_options(options);
+        self.slot.raw.set_options(options);
         self
+    }
+
+    /// Sets the TTL of the lock, which bounds how long a crashed update blocks the next one. To make
+    /// the value itself expire, use [`with_expiry`](Self::with_expiry).
+    ///
+    /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
+    #[must_use]
+    pub fn with_ttl(self, ttl: Duration) -> Self {
+        self.with_options(LockOptions::new().ttl(ttl))
     }
 
     /// Makes the value expire `expiry` after each write through this handle.
@@ -181,13 +178,29 @@ impl<T> SharedValue<T> {
     /// Must be between 50 ms and 365 days.
     #[must_use]
     pub fn with_expiry(mut self, expiry: Duration) -> Self {
-        self.expiry = Some(expiry);
+        self.slot.expiry = Some(expiry);
         self
     }
 
     /// Returns the name of the value.
     pub fn name(&self) -> &str {
-        self.raw.name()
+        self.slot.raw.name()
+    }
+
+    /// Returns the Redis key of the value, which is its name behind the client's namespace.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// let stock = client.shared_value::<u32>("stock:tea");
+    /// let () = client.query(leasehold::redis::pipe().incr(stock.key(), 10))?;
+    /// assert_eq!(stock.get()?, 10);
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    pub fn key(&self) -> &str {
+        &self.slot.key
     }
 
     /// Fetches a snapshot of the lock's state, holder and waiters. It does not include the value.
@@ -196,7 +209,7 @@ impl<T> SharedValue<T> {
     ///
     /// Same as [`Mutex::inspect`].
     pub fn inspect(&self) -> Result<LockInfo> {
-        admin::inspect(&self.raw)
+        admin::inspect(&self.slot.raw)
     }
 
     /// Revokes the lock from the updates of the current [turn](Self#a-hot-value). Those that have not
@@ -208,7 +221,7 @@ impl<T> SharedValue<T> {
     ///
     /// Same as [`Mutex::force_unlock`].
     pub fn force_unlock(&self) -> Result<bool> {
-        admin::force_unlock(&self.raw)
+        admin::force_unlock(&self.slot.raw)
     }
 }
 
@@ -235,7 +248,7 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///   an earlier update of the same [turn](Self#a-hot-value) has failed.
     /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or has a nested field or variant
     ///   that `T` [lacks](Self#changing-the-type).
-    /// - [`ErrorKind::InvalidData`] if the new value is [too large or too deep](Self#storage). One
+    /// - [`ErrorKind::InvalidData`] if the value is [too large or too deep](Self#storage). One
     ///   with more than 512 levels is leaked, because dropping it could overflow the stack.
     /// - [`ErrorKind::InvalidData`] if the new value could not be read back from JSON. For example,
     ///   JSON has no NaN and no infinity.
@@ -339,34 +352,22 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         wait: impl Into<Wait>,
         f: impl FnOnce(&mut T) -> Result<R, E>,
     ) -> Result<R, E> {
-        let mut guard = self.lock_for_write(MAX_INLINE_LEN, &wait.into())?;
-        let old = match guard.take_reading()? {
-            Some(reading) if reading.value.data.is_some() => reading,
-            _ => self.read_fenced(&guard)?,
-        };
-        match self.apply(&old, f) {
-            Ok((output, Some(json))) => {
-                self.replace(guard, &old, json)?;
-                Ok(output)
-            }
-            // Even the closure's error counts only if the value that it was given does.
-            result => {
-                let is_short = old.data().is_none_or(|data| data.len() <= MAX_INLINE_LEN);
-                guard.leave_unchanged(is_short.then_some(old))?;
-                result.map(|(output, _)| output)
-            }
-        }
+        SharedValues::try_update_with(self, wait, f)
     }
+}
 
+impl<T> SharedValue<T> {
     /// Replaces the value under its lock, without parsing what was stored.
     ///
     /// # Errors
     ///
     /// Same as [`update`](Self::update), except that any stored data other than a mutex is
     /// overwritten rather than reported.
-    pub fn set(&self, value: &T) -> Result<()> {
-        let json = self.named(json::encode(value))?;
-        self.overwrite(self.change(Arc::new(json), false)).map(drop)
+    pub fn set(&self, value: &T) -> Result<()>
+    where
+        T: Serialize + DeserializeOwned,
+    {
+        self.slot.set(self.slot.named(json::encode(value))?)
     }
 
     /// Deletes the value under its lock, without parsing it. Returns whether there was one.
@@ -375,9 +376,11 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///
     /// Same as [`set`](Self::set).
     pub fn remove(&self) -> Result<bool> {
-        self.overwrite(Change::Delete)
+        self.slot.remove()
     }
+}
 
+impl<T: DeserializeOwned + Default> SharedValue<T> {
     /// Fetches a snapshot of the value, without taking its lock.
     ///
     /// The value may change right after you read it, and may be stale after a failover. To change
@@ -424,7 +427,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn get_with(&self, wait: impl Into<Wait>) -> Result<T> {
-        self.raw
+        self.slot
+            .raw
             .retry(&wait.into(), |budget| self.get_within(budget))
     }
 
@@ -466,210 +470,22 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
         wait: impl Into<Wait>,
         mut condition: impl FnMut(&T) -> bool,
     ) -> Result<T> {
-        self.raw.poll(&wait.into(), |budget| {
+        self.slot.raw.poll(&wait.into(), |budget| {
             let value = self.get_within(budget)?;
             Ok(if condition(&value) { None } else { Some(value) })
         })
     }
 
-    /// Callers drop the guard rather than unlock it, because a later loss cannot undo their write.
-    /// The grant brings the value if that has at most `max_len` bytes.
-    fn lock_for_write(&self, max_len: usize, wait: &Wait) -> Result<RawGuard> {
-        if let Some(expiry) = self.expiry {
-            check_duration("expiry", expiry).map_err(|error| error.for_lock(self.name()))?;
-        }
-        let key = self.key.clone();
-        let guard = self
-            .raw
-            .lock(ValueSpec { key, max_len }, Queueing::Local, wait)?;
-        if guard.may_be_behind_shards() && self.is_beside_lock.get().is_none() {
-            self.raw
-                .retry(wait, |budget| guard.check_shard(&self.key, budget))?;
-            let _ = self.is_beside_lock.set(());
-        }
-        Ok(guard)
-    }
-
     fn get_within(&self, budget: Budget) -> Result<T> {
-        match snapshot::<(Option<Vec<u8>>,)>(
-            &self.raw.client,
-            redis::pipe().get(&*self.key),
-            budget,
-        ) {
-            Ok((stored,)) => {
-                // This read has no TTL to tell the two apart, but it fails for either.
-                self.check_not_a_mutex(stored.as_deref()).map_err(|error| {
-                    error
-                        .with_suffix(", or a bare UUID")
-                        .with_hint("rename the mutex, or repair the value with set() or remove()")
-                })?;
-                self.named(json::decode(stored.as_deref()))
-            }
-            Err(error) if error.key_problem() == Some(KeyProblem::WrongType) => {
-                Err(self.not_a_string())
-            }
-            Err(error) => Err(error.for_lock(self.name())),
-        }
-    }
-
-    /// A plain `GET` could reach a demoted primary, which does not have this lock and may have
-    /// missed earlier updates.
-    fn read_fenced(&self, guard: &RawGuard) -> Result<Reading> {
-        let as_of = self.now();
-        let mut read = redis::pipe();
-        read.cmd("TIME").pttl(&*self.key).get(&*self.key);
-        let (time, pttl, data): ((u64, u64), _, Option<Vec<u8>>) =
-            match transaction(&[guard.lease()], &read) {
-                Err(error) if error.key_problem() == Some(KeyProblem::WrongType) => {
-                    return Err(self.not_a_string());
-                }
-                result => result?,
-            };
-        let data = Some(Arc::new(data.unwrap_or_default()));
-        let read_at_ms = time.0 * 1000 + time.1 / 1000;
-        let value = StoredValue {
-            pttl,
-            read_at_ms,
-            data,
-        };
-        Ok(Reading { value, as_of })
-    }
-
-    /// Calls `f` with the `old` value. Returns its output, and the new JSON if that differs.
-    fn apply<R, E: From<Error>>(
-        &self,
-        old: &Reading,
-        f: impl FnOnce(&mut T) -> Result<R, E>,
-    ) -> Result<(R, Option<Vec<u8>>), E> {
-        let stored = old.data().map(|data| data.as_slice());
-        // A key without a TTL is not a mutex.
-        if old.value.pttl >= 0 {
-            self.check_not_a_mutex(stored)?;
-        }
-        let (mut value, draft) = self.named(Draft::open(stored))?;
-        let output = f(&mut value)?;
-        Ok((output, self.named(draft.finish(value))?))
-    }
-
-    /// Writes `json` if the key still has the `old` value, and gives up the lock.
-    fn replace(&self, guard: RawGuard, old: &Reading, json: Vec<u8>) -> Result<()> {
-        let now = self.now();
-        let left = old.time_left(now);
-        let io_timeout = self.raw.client.backend.config.timeouts.io;
-        // Without a new expiry, the write is skipped if the value is gone. That undoes no deletion,
-        // so it does not matter when the value would have expired.
-        let expires_at_ms = old
-            .value
-            .expires_at_ms()
-            .map(|at| self.expiry.map_or(0, |_| at));
-        let expected = Expected {
-            key: self.key.clone(),
-            data: old.data().cloned(),
-            expires_at_ms,
-            may_expire_from: left.map(|left| Instant::now() + left.saturating_sub(io_timeout)),
-        };
-        let json = Arc::new(json);
-        let new = old.replaced(json.clone(), self.expiry, now);
-        let change = self.change(json, left.is_some());
-        if change.fits_in_script(Some(&expected)) {
-            guard.store(self.key.clone(), change, Some(expected), Some(new))?;
-        } else {
-            self.write_long(guard, change, Some(expected))?;
-        }
-        Ok(())
-    }
-
-    /// `is_expiring` says whether `json` is derived from a value that has an expiry.
-    fn change(&self, json: Arc<Vec<u8>>, is_expiring: bool) -> Change {
-        let expiry = match self.expiry {
-            Some(expiry) => Expiry::After(expiry),
-            None if is_expiring => Expiry::KeepOrSkip,
-            None => Expiry::Keep,
-        };
-        Change::Set { json, expiry }
-    }
-
-    /// Takes the lock and applies `change`, whatever is stored, unless that is a mutex. Returns
-    /// whether a deleted value existed.
-    fn overwrite(&self, change: Change) -> Result<bool> {
-        let mut guard = self.lock_for_write(MUTEX_PREFIX_LEN, &Wait::default())?;
-        // This change has to follow the earlier ones, but does not depend on their success.
-        let _ = guard.catch_up();
-        let granted = guard.take_reading()?.map(|reading| reading.value);
-        if let Some(StoredValue {
-            pttl: 0.., data, ..
-        }) = &granted
-        {
-            self.check_not_a_mutex(data.as_deref().map(Vec::as_slice))?;
-        }
-        if change.fits_in_script(None) {
-            return guard.store(self.key.clone(), change, None, None);
-        }
-        // The script looks for a mutex itself. A transaction does not, so this is only best effort.
-        if granted.is_none() {
-            self.check_key(&guard)?;
-        }
-        self.write_long(guard, change, None)
-    }
-
-    /// Applies `change` to the `expected` value in a transaction, and gives up the lock.
-    fn write_long(
-        &self,
-        mut guard: RawGuard,
-        change: Change,
-        expected: Option<Expected>,
-    ) -> Result<bool> {
-        guard.catch_up()?;
-        let write = change.into_pipeline(&self.key);
-        let leases = [guard.lease()];
-        match (transaction_if(&leases, expected.as_ref(), &write), expected) {
-            // An `EXPIRE` aborts that transaction too, and so does a renewal during its download.
-            // Hashing the value avoids both. It stalls the server, so it is only the last resort.
-            (Err(error), Some(expected)) if error.kind() == ErrorKind::LeaseTooShort => {
-                let (is_met,): (bool,) = transaction(&leases, &only_if(&expected, &write))?;
-                self.named(is_met.then_some(true).ok_or_else(Expected::unmet))
-            }
-            (result, _) => result.map(|(existed,)| existed),
-        }
-    }
-
-    /// Fails if the key holds a mutex.
-    fn check_key(&self, guard: &RawGuard) -> Result<()> {
-        let mut read = redis::pipe();
-        read.getrange(&*self.key, 0, MUTEX_PREFIX_LEN as isize)
-            .pttl(&*self.key);
-        match transaction::<(Vec<u8>, i64)>(&[guard.lease()], &read) {
-            Ok((prefix, 0..)) => self.check_not_a_mutex(Some(&prefix)),
-            Err(error) if error.key_problem() != Some(KeyProblem::WrongType) => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    fn check_not_a_mutex(&self, stored: Option<&[u8]>) -> Result<()> {
-        self.named(check_not_a_mutex(&self.key, stored.unwrap_or_default()))
-    }
-
-    fn now(&self) -> BootTime {
-        self.raw.client.context.clock.now()
-    }
-
-    fn named<R>(&self, result: Result<R>) -> Result<R> {
-        result.map_err(|error| error.for_lock(self.name()))
-    }
-
-    fn not_a_string(&self) -> Error {
-        let message = format!("key {:?} holds something other than a string", self.key);
-        Error::new(ErrorKind::KeyConflict, message).for_lock(self.name())
+        let stored = slot::read(&[&self.slot], budget)?.pop().flatten();
+        self.slot.named(json::decode(stored.as_deref()))
     }
 }
 
 impl<T> Clone for SharedValue<T> {
     fn clone(&self) -> Self {
         Self {
-            raw: self.raw.clone(),
-            key: self.key.clone(),
-            expiry: self.expiry,
-            is_beside_lock: self.is_beside_lock.clone(),
+            slot: self.slot.clone(),
             marker: PhantomData,
         }
     }
@@ -677,6 +493,6 @@ impl<T> Clone for SharedValue<T> {
 
 impl<T> fmt::Debug for SharedValue<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("SharedValue").field(&self.raw).finish()
+        f.debug_tuple("SharedValue").field(&self.slot.raw).finish()
     }
 }

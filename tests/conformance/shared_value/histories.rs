@@ -4,11 +4,14 @@
 //! of a round stops in its closure while the test injects its fault, so the fault always hits a
 //! turn in progress. [`History::check`] then compares each result with the list that is left.
 //!
+//! Every third update is one of a set. It also appends to a *mirror*, which has to agree with the list.
+//!
 //! With `--nocapture`, each test prints how many updates have failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crossbeam_channel::bounded;
+use leasehold::SharedValues;
 use leasehold::testing::queued;
 
 use super::*;
@@ -25,7 +28,15 @@ const IO_TIMEOUT: Duration = secs(1);
 /// Every list has this hash tag, which belongs to the first node of a cluster.
 const TAG: &str = "{b}";
 
+const MIRRORS: usize = 5;
+
 type List = Vec<usize>;
+
+/// Returns the name of the mirror that the update `id` of the list called `name` uses, if any.
+fn mirror_of(name: &str, id: usize) -> Option<String> {
+    id.is_multiple_of(3)
+        .then(|| format!("{name}:mirror{}", id % MIRRORS))
+}
 
 /// What the closure of an update does.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
@@ -121,7 +132,7 @@ impl Mix {
     }
 
     /// Makes the update `id`. If that is an append, its closure calls `on_append` first.
-    fn update(self, list: &SharedValue<List>, id: usize, on_append: impl FnOnce()) -> Record {
+    fn update(self, client: &Client, name: &str, id: usize, on_append: impl FnOnce()) -> Record {
         let step = self.step(id);
         let closure = |list: &mut List| {
             let seen = list.clone();
@@ -136,7 +147,19 @@ impl Mix {
             }
             Ok(seen)
         };
-        let update = || list.try_update_with(self.wait(id), closure);
+        let list = client.shared_value(name);
+        let update = || match mirror_of(name, id) {
+            None => list.try_update_with(self.wait(id), closure),
+            Some(mirror) => {
+                let set = (list, client.shared_value::<List>(mirror));
+                set.try_update_with(self.wait(id), |(list, mirror)| {
+                    if step != Step::Read {
+                        mirror.push(id);
+                    }
+                    closure(list)
+                })
+            }
+        };
         let outcome = match catch_unwind(AssertUnwindSafe(update)) {
             Ok(Ok(seen) | Err(Abort::Closure { seen })) => Outcome::Completed { seen },
             Ok(Err(Abort::Library(error))) if error.is_indeterminate() => Outcome::Indeterminate,
@@ -213,12 +236,11 @@ impl History {
         let records: Vec<_> = thread::scope(|scope| {
             let mut workers = Vec::new();
             for client in &self.clients {
-                let list = client.shared_value(&name);
                 for _ in 0..THREADS {
-                    let list = list.clone();
+                    let name = &name;
                     let ids = first_id..first_id + UPDATES_PER_THREAD;
                     first_id = ids.end;
-                    let updates = ids.map(move |id| mix.update(&list, id, on_append));
+                    let updates = ids.map(move |id| mix.update(client, name, id, on_append));
                     workers.push(scope.spawn(|| updates.collect::<Vec<_>>()));
                 }
             }
@@ -264,6 +286,12 @@ impl History {
             }
             for record in records {
                 record.check(&list);
+            }
+            for mirror in (0..3 * MIRRORS).filter_map(|id| mirror_of(name, id)) {
+                let mut expected = list.clone();
+                expected.retain(|id| mirror_of(name, *id).as_ref() == Some(&mirror));
+                let stored: List = self.clients[0].shared_value(&mirror).get().unwrap();
+                assert_eq!(stored, expected, "{mirror}");
             }
         }
 
@@ -519,7 +547,8 @@ fn outside_write_survives_and_fails_only_updates_that_are_not_applied() {
     let (servers, mut history) = History::standalone();
     for _ in 0..ROUNDS {
         let name = history.list_name();
-        let id = history.take_ids(1);
+        let first_id = history.take_ids(2);
+        let id = first_id + usize::from(mirror_of(&name, first_id).is_some());
         let mut outside = None;
         history.round(
             || append_outside(&servers, &name, id),
@@ -570,7 +599,6 @@ fn append_and_exit() -> TestResult {
     // If the machine stalls, the lease may not be shortened, and the others wait for all of it.
     let builder = Client::builder().url(url).ttl(secs(10));
     let client = builder.local_handoff(HOUR).build()?;
-    let list = client.shared_value(name);
     let report = |record: Record| send_line(serde_json::to_string(&record).unwrap());
     let (append, appended) = crossbeam_channel::unbounded();
     let work = |thread: usize| {
@@ -583,7 +611,7 @@ fn append_and_exit() -> TestResult {
                 step: Mix::Plain.step(id),
                 outcome: Outcome::Indeterminate,
             });
-            report(Mix::Plain.update(&list, id, || append.send(()).unwrap()));
+            report(Mix::Plain.update(&client, name, id, || append.send(()).unwrap()));
         }
     };
     thread::scope(|scope| {

@@ -1,8 +1,6 @@
 //! Another program writes the value's key without taking its lock.
 
 use std::env;
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering::SeqCst;
 
 use fastrand::Rng;
 
@@ -215,39 +213,5 @@ fn value_that_is_deleted_shortly_before_its_expiry_stays_deleted(
     });
     assert_err(result, Changed);
     assert_eq!(stored(&servers), None);
-    Ok(())
-}
-
-#[rstest]
-#[case::expire("EXPIRE stock 1000", None)]
-#[case::set("SET stock 1", Some(Changed))]
-#[case::delete("DEL stock", Some(Changed))]
-fn long_value_that_keeps_being_touched_is_written_unless_it_changes(
-    #[case] third: &'static str,
-    #[case] expected: Option<leasehold::ErrorKind>,
-) -> TestResult {
-    let servers = Standalone::start();
-    let value = value::<String>(&servers);
-    value.set(&long_text())?;
-    let server = servers.server.clone();
-    let commits = AtomicU32::new(0);
-    let interfere = move |request: &Request| {
-        if named("EXEC")(request) {
-            let command = match commits.fetch_add(1, SeqCst) {
-                0 | 1 => "SETRANGE stock 1 x",
-                _ => third,
-            };
-            server.query::<redis::Value>(command);
-        }
-        false
-    };
-    let result = value.update(|text| {
-        text.push('y');
-        servers.proxy.always(interfere, Action::DropRequest);
-    });
-    assert_eq!(result.err().map(|error| error.kind()), expected);
-    let is_written = stored(&servers).is_some_and(|json| json.ends_with("y\""));
-    assert_eq!(is_written, expected.is_none());
-    assert_eq!(servers.query::<i64>("TTL stock") > 0, is_written);
     Ok(())
 }

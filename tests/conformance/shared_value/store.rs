@@ -352,12 +352,14 @@ fn thread_that_queues_during_a_releasing_store_is_not_handed_the_lock() -> TestR
 }
 
 #[rstest]
-fn long_value_delays_no_other_lock(#[values("GET", "SET")] command: &'static str) -> TestResult {
+fn long_value_delays_no_other_lock(#[values("GET", "EVAL")] command: &'static str) -> TestResult {
     let servers = Standalone::start();
     let client = client_with_long_timeouts(servers.builder());
     let value = client.shared_value::<String>(NAME);
     value.set(&long_text())?;
-    let carries_value = move |it: &Request| it.name() == command && it.args[1] == NAME.as_bytes();
+    let carries_value = move |it: &Request| {
+        it.name() == command && it.args.iter().any(|arg| arg == NAME.as_bytes()) && !is_acquire(it)
+    };
     let transfer = servers.proxy.always(carries_value, Action::WithholdReply);
     let update = thread::spawn(move || value.update(|text| text.push('x')));
     assert!(transfer.wait_hit(TIMEOUT));

@@ -156,7 +156,7 @@ const VALUE_CALLS: &[Call] = &[
     (
         "value/store",
         STORE,
-        "a,x,0,none,1,,1,0,7,0,PX,5000",
+        "a,x,0,none,1,,none,0,7,0,PX,5000",
         STORED,
     ),
     (
@@ -166,32 +166,80 @@ const VALUE_CALLS: &[Call] = &[
         GRANTED,
     ),
     // Two threads share the turn of `b`. The second one's store arrives first, and then again.
-    ("value/store", STORE, "b,y,1,0,1,none,0", r#"Text("early")"#),
+    ("value/store", STORE, "b,y,1,0,1", r#"Text("early")"#),
     (
         "value/store",
         STORE,
-        "b,y,0,none,0,none,0,0,8,0,PX,5000",
+        "b,y,0,none,0,none,none,0,8,0,PX,5000",
         KEPT,
     ),
-    ("value/store", STORE, "b,y,1,0,1,none,0", STORED),
+    ("value/store", STORE, "b,y,1,0,1", STORED),
     (
         "value/store",
         STORE,
-        "b,y,0,none,0,none,0,0,8,0,PX,5000",
+        "b,y,0,none,0,none,none,0,8,0,PX,5000",
         STORED,
     ),
     (
         "value/store",
         STORE,
-        "a,x,0,none,1,,1,0,7,0,PX,5000",
+        "a,x,0,none,1,,none,0,7,0,PX,5000",
         STORED,
+    ),
+    ("value/store", STORE, "c,z,0,none,1", r#"Text("not_held")"#),
+];
+
+const OTHER: &str = "lock2,record2,waiters2,queue2,wake2,value2";
+const SET: &str = "value,lock,record,waiters,queue,wake,value2,lock2,record2,waiters2,queue2,wake2";
+const SET_STORED: &str = r#"List([Text("stored"), Int(1), Int(1), Int(1)])"#;
+const TRANSFER: &str = "a,b,x,0,none,1,,none,0,7,0,PX,5000,,none,0,8,0,PX,5000";
+const SET_CALLS: &[Call] = &[
+    (
+        "mutex/acquire",
+        VALUE,
+        "a,500,me,none,none,none,64",
+        GRANTED,
     ),
     (
         "value/store",
-        STORE,
-        "c,z,0,none,1,none,0",
-        r#"Text("not_held")"#,
+        SET,
+        TRANSFER,
+        r#"List([Text("not_held"), Int(1)])"#,
     ),
+    (
+        "mutex/acquire",
+        OTHER,
+        "b,500,me,none,none,none,64",
+        GRANTED,
+    ),
+    (
+        "mutex/acquire",
+        OTHER,
+        "c,500,me,channel=c,none,none,64",
+        BUSY,
+    ),
+    (
+        "value/store",
+        SET,
+        "a,b,x,0,none,1,,none,0,7,0,PX,5000,0123,none,keep",
+        r#"List([Text("changed"), Int(1)])"#,
+    ),
+    // The refusal has written nothing, so both keys are still missing. A copy finds the receipt.
+    ("value/store", SET, TRANSFER, SET_STORED),
+    ("value/store", SET, TRANSFER, SET_STORED),
+    (
+        "mutex/acquire",
+        OTHER,
+        "c,500,me,channel=c,none,none,64",
+        GRANTED,
+    ),
+    (
+        "value/store_long",
+        "new,value",
+        ",none,0,7,0,PX,5000,,none,keep",
+        "Int(1)",
+    ),
+    ("value/store_long", "new", ",none,0,7,0,PX,5000", "Nil"),
 ];
 
 const COUNTER: &str = "counter,queue";
@@ -224,12 +272,13 @@ const BATCH_CALLS: &[Call] = &[
     ),
 ];
 
-const SEQUENCES: [&[Call]; 6] = [
+const SEQUENCES: [&[Call]; 7] = [
     MUTEX_CALLS,
     REDLOCK_CALLS,
     PERMIT_CALLS,
     JOB_CALLS,
     VALUE_CALLS,
+    SET_CALLS,
     BATCH_CALLS,
 ];
 

@@ -48,7 +48,10 @@ impl History {
                     self.last_owner = owner.into();
                 }
                 ["DEL", key] if key == lock => _ = self.outstanding.remove(&self.last_owner),
-                [_, script, "6", _, _, _, _, _, _, owner, ..] if is(script, &lua::VALUE_STORE) => {
+                [_, script, key_count, ref rest @ ..]
+                    if rest.get(1) == Some(&lock) && is(script, &lua::VALUE_STORE) =>
+                {
+                    let owner = rest[key_count.parse::<usize>().unwrap()];
                     // Its own commands are logged first. A release among them has deleted the lock,
                     // or has reserved it for a waiter.
                     if self.last_owner != owner || !self.outstanding.contains(owner) {

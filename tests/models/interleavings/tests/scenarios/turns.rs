@@ -1,5 +1,6 @@
 //! Threads that share a turn at a `SharedValue`. Each appends its own number to a list, and what it
-//! is told has to agree with the list that is left.
+//! is told has to agree with the list that is left. Every third update is one of a set, which also
+//! appends to a mirror.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use leasehold::testing::{entries, suspend};
-use leasehold::{Client, ErrorKind, LockOptions, Result, SharedValue, Wait};
+use leasehold::{Client, ErrorKind, Result, SharedValue, SharedValues, Wait};
 use shuttle::rand::Rng;
 use shuttle::thread;
 
@@ -39,7 +40,11 @@ struct Update {
 }
 
 /// Makes an update of a random kind. Returns `None` if it panics or gives up as planned.
-fn update(list: &SharedValue<Vec<u32>>, id: u32, body: impl FnOnce()) -> Option<Update> {
+fn update(
+    [list, mirror]: &[SharedValue<Vec<u32>>; 2],
+    id: u32,
+    body: impl FnOnce(),
+) -> Option<Update> {
     use Action::*;
     let actions = [Append, Append, Append, Read, Panic, Hurry];
     let action = actions[shuttle::rand::thread_rng().gen_range(0..actions.len())];
@@ -58,7 +63,18 @@ fn update(list: &SharedValue<Vec<u32>>, id: u32, body: impl FnOnce()) -> Option<
         }
         seen
     };
-    let result = match catch_unwind(AssertUnwindSafe(|| list.update_with(wait, append))) {
+    let update = || {
+        if !id.is_multiple_of(3) {
+            return list.update_with(wait, append);
+        }
+        (list, mirror).update_with(wait, |(list, mirror)| {
+            if action != Read {
+                mirror.push(id);
+            }
+            append(list)
+        })
+    };
+    let result = match catch_unwind(AssertUnwindSafe(update)) {
         Ok(Err(error)) if action == Hurry && error.kind() == ErrorKind::TimedOut => return None,
         Ok(result) => result,
         Err(panic) if panic.is::<()>() => return None,
@@ -75,12 +91,14 @@ fn update(list: &SharedValue<Vec<u32>>, id: u32, body: impl FnOnce()) -> Option<
 fn explore_turns(fault: Fault, allowed: &'static [ErrorKind]) {
     let lock_key = |name: &str| format!("{{{name}}}:lh:value");
     explore_lock(lock_key, move |client, name, admin| {
-        let options = LockOptions::new().ttl(TTL);
-        let list = client.shared_value::<Vec<u32>>(name).with_options(options);
-        list.set(&Vec::new()).unwrap();
+        let names = [name.to_owned(), format!("{name}:mirror")];
+        let values = names.map(|name| client.shared_value::<Vec<u32>>(name).with_ttl(TTL));
+        for value in &values {
+            value.set(&Vec::new()).unwrap();
+        }
         let closures = Arc::new(AtomicUsize::new(0));
         let spawn = |index| {
-            let list = list.clone();
+            let values = values.clone();
             let client = client.clone();
             let name = name.to_owned();
             let admin = admin.clone();
@@ -92,14 +110,17 @@ fn explore_turns(fault: Fault, allowed: &'static [ErrorKind]) {
                     }
                     yield_randomly();
                 };
-                [index, THREADS + index].map(|id| update(&list, id, body))
+                [index, THREADS + index].map(|id| update(&values, id, body))
             })
         };
         let threads: Vec<_> = (0..THREADS).map(spawn).collect();
         let updates = threads.into_iter().flat_map(|it| it.join().unwrap());
         let updates: Vec<_> = updates.flatten().collect();
         assert_eq!(entries(&client), 0);
-        check(&updates, &list.get().unwrap(), allowed);
+        let (mut list, mirror) = (&values[0], &values[1]).get().unwrap();
+        check(&updates, &list, allowed);
+        list.retain(|id| id.is_multiple_of(3));
+        assert_eq!(mirror, list);
     });
 }
 
