@@ -159,13 +159,13 @@ def measure_update(server, revision):
     arguments = [30000, identity(revision), CONTACT, "none", "none", 16384]
     # The first pass creates the record.
     for _ in range(2):
-        server.call("DEL", "stock")
+        server.call("SET", "stock", -1)
         server.count()
         for count in range(CYCLES):
             owner = uuid.uuid4().hex
             server.call("EVALSHA", acquire, 6, lock, *others, "stock", owner, *arguments)
             digest = hashlib.sha1(str(count - 1).encode()).hexdigest()
-            change = [owner, "0123456789", digest, 1, count, "KEEPTTL"]
+            change = [owner, "0123456789", 0, "none", 1, digest, "none", 0, count, 0, "KEEPTTL"]
             reply = server.call("EVALSHA", store, 6, "stock", lock, *others, *change)
             assert reply == ["stored", "1", "1"], reply
     return server.count() // CYCLES
@@ -198,7 +198,8 @@ with tempfile.TemporaryDirectory() as scratch:
             for title, workload in WORKLOADS.items():
                 old, new = (measure(server, r, directory, workload) for r in [sys.argv[1], None])
                 print(f"{directory:8} {title:12} {old:9,} {new:9,} {new / old:.3f}", flush=True)
-        print(f"{'value':8} {'update':12} {'':9} {measure_update(server, None):9,}")
+        old, new = (measure_update(server, r) for r in [sys.argv[1], None])
+        print(f"{'value':8} {'update':12} {old:9,} {new:9,} {new / old:.3f}")
     finally:
         server.process.kill()
         server.process.wait()

@@ -4,13 +4,13 @@ use std::cell::RefCell;
 
 use leasehold::{
     Client, MultiMutexGuard, MutexGuard, ReentrantMutexGuard, RwLockReadGuard, RwLockWriteGuard,
-    SemaphorePermit,
+    SemaphorePermit, SharedValues,
 };
 use parking_lot::Mutex;
 use redis::{Commands, Connection};
 
 use crate::protocol::{self, Result};
-use crate::target::{Target, stock_key};
+use crate::target::{Target, settle, stock_key, stock_keys};
 
 pub(crate) fn serve(ports: &str, id: &str, urls: &[&str]) -> Result<()> {
     if id == "blpop" {
@@ -49,6 +49,7 @@ enum Guard {
     Set(MultiMutexGuard),
     Nested(Vec<ReentrantMutexGuard>),
     Sale(MutexGuard, String),
+    Transfer(MultiMutexGuard, Vec<String>),
     Updated,
 }
 
@@ -63,9 +64,13 @@ impl Guard {
             Target::Write(name) => Self::Write(client.rw_lock(name).write()?),
             Target::Set(names) => Self::Set(client.multi_mutex(names).lock()?),
             Target::Sale(item) => Self::Sale(client.mutex(&item).lock()?, stock_key(&item)),
-            Target::Update(item) => {
-                let stock = client.shared_value::<i64>(stock_key(&item));
-                stock.update(|count| *count -= 1)?;
+            Target::Transfer(accounts) => {
+                Self::Transfer(client.multi_mutex(&accounts).lock()?, stock_keys(&accounts))
+            }
+            Target::Update(items) => {
+                let keys = stock_keys(&items).into_iter();
+                let values: Vec<_> = keys.map(|key| client.shared_value::<i64>(key)).collect();
+                values.update(|counts| settle(counts))?;
                 Self::Updated
             }
             Target::Nested(name) => {
@@ -85,6 +90,13 @@ impl Guard {
             Self::Sale(guard, key) => {
                 let (count,): (i64,) = guard.transaction(redis::pipe().get(&key))?;
                 guard.transaction::<()>(redis::pipe().set(&key, count - 1))?;
+                drop(guard);
+            }
+            Self::Transfer(guard, keys) => {
+                let (mut counts,): (Vec<i64>,) = guard.transaction(redis::pipe().mget(&keys))?;
+                settle(&mut counts);
+                let pairs: Vec<_> = keys.iter().zip(counts).collect();
+                guard.transaction::<()>(redis::pipe().mset(&pairs))?;
                 drop(guard);
             }
             Self::Updated => {}
@@ -136,15 +148,17 @@ fn serve_unfenced(ports: &str, client: &Client, url: &str) -> Result<()> {
 fn serve_watch(ports: &str, url: &str, is_pipelined: bool) -> Result<()> {
     let server = redis::Client::open(protocol::with_nodelay(url)?)?;
     let sell = |target: &str| {
-        let Target::Update(item) = Target::parse(target)? else {
+        let Target::Update(items) = Target::parse(target)? else {
             return Err(format!("a WATCH loop does not support {target}").into());
         };
-        let key = stock_key(&item);
+        let keys = stock_keys(&items);
         with_connection(&server, |connection| {
             loop {
-                let count = watch_and_get(connection, &key, is_pipelined)?;
+                let mut counts = watch_and_get(connection, &keys, is_pipelined)?;
+                settle(&mut counts);
+                let pairs: Vec<_> = keys.iter().zip(counts).collect();
                 let mut write = redis::pipe();
-                write.atomic().set(&key, count - 1);
+                write.atomic().mset(&pairs);
                 if write.query::<Option<()>>(connection)?.is_some() {
                     return Ok(());
                 }
@@ -154,33 +168,41 @@ fn serve_watch(ports: &str, url: &str, is_pipelined: bool) -> Result<()> {
     protocol::serve(ports, sell, Ok)
 }
 
-fn watch_and_get(connection: &mut Connection, key: &str, is_pipelined: bool) -> Result<i64> {
+fn watch_and_get(
+    connection: &mut Connection,
+    keys: &[String],
+    is_pipelined: bool,
+) -> Result<Vec<i64>> {
     if is_pipelined {
         let mut commands = redis::pipe();
-        commands.cmd("WATCH").arg(key).ignore().get(key);
-        let (count,) = commands.query(connection)?;
-        Ok(count)
+        commands.cmd("WATCH").arg(keys).ignore().mget(keys);
+        let (counts,) = commands.query(connection)?;
+        Ok(counts)
     } else {
-        redis::cmd("WATCH").arg(key).exec(connection)?;
-        Ok(connection.get(key)?)
+        redis::cmd("WATCH").arg(keys).exec(connection)?;
+        Ok(connection.mget(keys)?)
     }
 }
 
 /// Sells stock on the server, in one round trip and without a lock.
 fn serve_script(ports: &str, url: &str) -> Result<()> {
     const SELL: &str = "
-        if tonumber(redis.call('GET', KEYS[1])) < 1 then
+        local price = math.max(#KEYS - 1, 1)
+        if tonumber(redis.call('GET', KEYS[1])) < price then
             return redis.error_reply('ERR sold out')
         end
-        return redis.call('DECR', KEYS[1])";
+        for i = 2, #KEYS do
+            redis.call('INCR', KEYS[i])
+        end
+        return redis.call('DECRBY', KEYS[1], price)";
     let server = redis::Client::open(protocol::with_nodelay(url)?)?;
     let script = redis::Script::new(SELL);
     let sell = |target: &str| {
-        let Target::Update(item) = Target::parse(target)? else {
+        let Target::Update(items) = Target::parse(target)? else {
             return Err(format!("the Lua script does not support {target}").into());
         };
         with_connection(&server, |connection| {
-            Ok(script.key(stock_key(&item)).invoke(connection)?)
+            Ok(script.key(stock_keys(&items)).invoke(connection)?)
         })
     };
     protocol::serve(ports, sell, Ok)

@@ -39,13 +39,16 @@ impl Config {
         self.scenarios.iter().any(|own| own.id == scenario.id)
     }
 
-    /// Returns the kind of target with which this configuration sells an item.
-    pub(crate) fn sale(&self) -> fn(String) -> Target {
+    /// Returns the kind of target with which this configuration sells some items.
+    pub(crate) fn sale(&self) -> fn(Vec<String>) -> Target {
         let single_call = [SHARED_VALUE, BASELINE_VALUE, WATCH, WATCH_PIPELINED, LUA];
         if single_call.iter().any(|config| config.id == self.id) {
             Target::Update
         } else {
-            Target::Sale
+            |mut items| match items.len() {
+                1 => Target::Sale(items.remove(0)),
+                _ => Target::Transfer(items),
+            }
         }
     }
 }
@@ -64,7 +67,7 @@ pub(crate) const SHARED_VALUE: Config = Config {
     label: "leasehold, `SharedValue`",
     role: Role::Leasehold,
     toolchain: Toolchain::Leasehold,
-    scenarios: STOCK_SCENARIOS,
+    scenarios: DATA_SCENARIOS,
 };
 
 pub(crate) const BASELINE_VALUE: Config = Config {
@@ -94,6 +97,16 @@ pub(crate) const WATCH: Config = Config {
 pub(crate) const WATCH_PIPELINED: Config = Config {
     id: "watch-pipelined",
     label: "`WATCH` loop, pipelined",
+    scenarios: &[
+        STOCK_ONE,
+        STOCK_HOT,
+        STOCK_MANY,
+        TRANSFER_UNCONTENDED,
+        TRANSFER_PAIRS,
+        TRANSFER_MANY,
+        TRANSFER_WIDE,
+        TRANSFER_FEE,
+    ],
     ..WATCH
 };
 
@@ -102,7 +115,7 @@ pub(crate) const LUA: Config = Config {
     label: "Lua script",
     role: Role::Reference,
     toolchain: Toolchain::Leasehold,
-    scenarios: STOCK_SCENARIOS,
+    scenarios: DATA_SCENARIOS,
 };
 
 pub(crate) const RLOCK: Config = Config {
@@ -123,6 +136,11 @@ pub(crate) const RLOCK: Config = Config {
         BATCH_256,
         BATCH_WATCHDOG,
         BATCH_FAR,
+        TRANSFER_UNCONTENDED,
+        TRANSFER_PAIRS,
+        TRANSFER_MANY,
+        TRANSFER_WIDE,
+        TRANSFER_FEE,
     ],
 };
 
@@ -131,7 +149,17 @@ pub(crate) const RLOCK_1MS: Config = Config {
     label: "rlock, 1 ms retry",
     role: Role::Peer,
     toolchain: Toolchain::Rust,
-    scenarios: &[CONTENDED, LONG_HOLD, RWLOCK, MULTI_MUTEX, MULTI_MUTEX_WIDE],
+    scenarios: &[
+        CONTENDED,
+        LONG_HOLD,
+        RWLOCK,
+        MULTI_MUTEX,
+        MULTI_MUTEX_WIDE,
+        TRANSFER_PAIRS,
+        TRANSFER_MANY,
+        TRANSFER_WIDE,
+        TRANSFER_FEE,
+    ],
 };
 
 pub(crate) const REDISSON: Config = Config {
@@ -147,6 +175,11 @@ pub(crate) const REDISSON: Config = Config {
         STOCK_ONE,
         STOCK_HOT,
         STOCK_MANY,
+        TRANSFER_UNCONTENDED,
+        TRANSFER_PAIRS,
+        TRANSFER_MANY,
+        TRANSFER_WIDE,
+        TRANSFER_FEE,
         SEMAPHORE,
         SEMAPHORE_UNCONTENDED,
         RWLOCK,

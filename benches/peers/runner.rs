@@ -15,7 +15,7 @@ use crate::metric::{Measurement, Metric};
 use crate::protocol::Result;
 use crate::results::{Record, quantile};
 use crate::scenarios::{Scenario, Topology, Workers, Workload};
-use crate::stock::Stock;
+use crate::stock::{Basket, Stock};
 use crate::target::Target;
 use crate::worker::{Launcher, Worker, is_timeout};
 use crate::workload::{self, History, unique_name};
@@ -145,7 +145,7 @@ struct Group {
     link: Link,
     meter: Meter,
     servers: Vec<Server>,
-    sale: fn(String) -> Target,
+    sale: fn(Vec<String>) -> Target,
 }
 
 impl Group {
@@ -162,7 +162,15 @@ impl Group {
                 self.follow(&plans, scenario)
             }
             Workload::NewNames => self.new_names(scenario.duration, scenario.hold),
-            Workload::Stock { items } => self.sell(items, scenario.duration, scenario.hold),
+            Workload::Stock { items } => {
+                let basket = Basket {
+                    members: 1,
+                    out_of: items,
+                    has_fee: false,
+                };
+                self.sell(basket, scenario.duration, scenario.hold)
+            }
+            Workload::Transfers(basket) => self.sell(basket, scenario.duration, scenario.hold),
             Workload::Idle => self.idle(scenario.duration),
         }
     }
@@ -198,9 +206,9 @@ impl Group {
         Ok(measurement)
     }
 
-    fn sell(&mut self, items: usize, duration: Duration, hold: Duration) -> Result<Measurement> {
+    fn sell(&mut self, basket: Basket, duration: Duration, hold: Duration) -> Result<Measurement> {
         let mut connection = redis::Client::open(self.servers[0].url())?.get_connection()?;
-        let stock = Stock::create(&mut connection, items, self.workers.len(), self.sale)?;
+        let stock = Stock::create(&mut connection, basket, self.workers.len(), self.sale)?;
         let (history, measurement) = self.metered(duration, |workers| {
             workload::run_plans(workers, &stock.plans, duration, hold, Duration::ZERO)
         })?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::family::Primitive;
+use crate::stock::Basket;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Scenario {
@@ -29,6 +30,8 @@ pub(crate) enum Workload {
     NewNames,
     /// Each worker locks a random item, reads its count, and writes back one less.
     Stock { items: usize },
+    /// Each worker locks random accounts, reads them, and moves money between them.
+    Transfers(Basket),
     /// One worker holds a mutex for the whole round, and the others wait.
     Idle,
 }
@@ -80,6 +83,11 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     STOCK_HOT,
     STOCK_MANY,
     STOCK_UNCONTENDED,
+    TRANSFER_UNCONTENDED,
+    TRANSFER_PAIRS,
+    TRANSFER_MANY,
+    TRANSFER_WIDE,
+    TRANSFER_FEE,
     SEMAPHORE,
     SEMAPHORE_UNCONTENDED,
     RWLOCK,
@@ -101,6 +109,27 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 
 pub(crate) const STOCK_SCENARIOS: &[Scenario] =
     &[STOCK_ONE, STOCK_HOT, STOCK_MANY, STOCK_UNCONTENDED];
+
+pub(crate) const TRANSFER_SCENARIOS: &[Scenario] = &[
+    TRANSFER_UNCONTENDED,
+    TRANSFER_PAIRS,
+    TRANSFER_MANY,
+    TRANSFER_WIDE,
+    TRANSFER_FEE,
+];
+
+/// The scenarios that protect data.
+pub(crate) const DATA_SCENARIOS: &[Scenario] = &[
+    STOCK_ONE,
+    STOCK_HOT,
+    STOCK_MANY,
+    STOCK_UNCONTENDED,
+    TRANSFER_UNCONTENDED,
+    TRANSFER_PAIRS,
+    TRANSFER_MANY,
+    TRANSFER_WIDE,
+    TRANSFER_FEE,
+];
 
 pub(crate) const CONTENDED: Scenario = Scenario {
     id: "contended",
@@ -180,6 +209,60 @@ pub(crate) const STOCK_UNCONTENDED: Scenario = Scenario {
     workers: Workers::clients(1),
     duration: UNCONTENDED.duration,
     ..STOCK_MANY
+};
+
+const TWO_OF_MANY: Basket = Basket {
+    members: 2,
+    out_of: 1000,
+    has_fee: false,
+};
+
+pub(crate) const TRANSFER_UNCONTENDED: Scenario = Scenario {
+    id: "transfer-uncontended",
+    description: "One client transfers between two accounts",
+    workload: Workload::Transfers(TWO_OF_MANY),
+    workers: Workers::clients(1),
+    distance: 20,
+    ..STOCK_ONE
+};
+
+pub(crate) const TRANSFER_PAIRS: Scenario = Scenario {
+    id: "transfer-pairs",
+    description: "Eight clients transfer between two of eight accounts",
+    workload: Workload::Transfers(Basket {
+        out_of: 8,
+        ..TWO_OF_MANY
+    }),
+    workers: Workers::clients(8),
+    ..TRANSFER_UNCONTENDED
+};
+
+pub(crate) const TRANSFER_MANY: Scenario = Scenario {
+    id: "transfer-many",
+    description: "64 threads transfer between two of 1,000 accounts",
+    workers: Workers::threads(64),
+    ..TRANSFER_UNCONTENDED
+};
+
+pub(crate) const TRANSFER_WIDE: Scenario = Scenario {
+    id: "transfer-wide",
+    description: "64 threads transfer between five of 1,000 accounts",
+    workload: Workload::Transfers(Basket {
+        members: 5,
+        ..TWO_OF_MANY
+    }),
+    ..TRANSFER_MANY
+};
+
+pub(crate) const TRANSFER_FEE: Scenario = Scenario {
+    id: "transfer-fee",
+    description: "Four clients of eight threads pay a fee to one account with each transfer",
+    workload: Workload::Transfers(Basket {
+        has_fee: true,
+        ..TWO_OF_MANY
+    }),
+    workers: STOCK_HOT.workers,
+    ..TRANSFER_UNCONTENDED
 };
 
 pub(crate) const SEMAPHORE: Scenario = Scenario {

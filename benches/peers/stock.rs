@@ -1,17 +1,40 @@
 //! Stocks the items that workers sell, and checks the final counts against the sales.
+//!
+//! An account is an item too, and a transfer is a sale of several.
 
 use std::collections::BTreeMap;
 
 use redis::{Commands, Connection};
 
 use crate::protocol::Result;
-use crate::target::{Target, stock_key};
+use crate::target::{Target, settle, stock_key};
 use crate::workload::{History, unique_name};
 
 /// Large enough that no round sells out, which the Lua script treats as an error.
 const INITIAL_COUNT: i64 = 1_000_000_000;
 /// The number of sales after which a worker's random choices repeat.
 const PERIOD: usize = 100;
+
+/// The items of one sale.
+#[derive(Clone, Copy)]
+pub(crate) struct Basket {
+    pub(crate) members: usize,
+    pub(crate) out_of: usize,
+    /// Whether every sale also has one common item, as a fee account is.
+    pub(crate) has_fee: bool,
+}
+
+impl Basket {
+    /// Redisson locks in the given order, so the names are sorted. That of the fee account is the
+    /// last and the shortest, so every library holds it as briefly as it can.
+    fn choose(self, prefix: &str) -> Vec<String> {
+        let mut numbers = fastrand::choose_multiple(0..self.out_of, self.members);
+        numbers.sort_unstable();
+        let names = numbers.iter().map(|number| format!("{prefix}-{number:04}"));
+        let fee = self.has_fee.then(|| format!("{prefix}-fee"));
+        names.chain(fee).collect()
+    }
+}
 
 pub(crate) struct Stock {
     /// The sales that each worker cycles through.
@@ -21,32 +44,36 @@ pub(crate) struct Stock {
 }
 
 impl Stock {
-    /// `sale` returns the target that sells an item.
+    /// `sale` returns the target that sells some items.
     pub(crate) fn create(
         server: &mut Connection,
-        items: usize,
+        basket: Basket,
         workers: usize,
-        sale: fn(String) -> Target,
+        sale: fn(Vec<String>) -> Target,
     ) -> Result<Self> {
         let prefix = unique_name();
         let mut plans = vec![Vec::new(); workers];
         let mut counts = BTreeMap::new();
         for plan in &mut plans {
             for _ in 0..PERIOD {
-                let item = format!("{prefix}-{}", fastrand::usize(..items));
-                counts.insert(stock_key(&item), INITIAL_COUNT);
-                plan.push(sale(item));
+                let items = basket.choose(&prefix);
+                counts.extend(items.iter().map(|item| (stock_key(item), INITIAL_COUNT)));
+                plan.push(sale(items));
             }
         }
         redis::cmd("MSET").arg(&counts).exec(server)?;
         Ok(Self { plans, counts })
     }
 
-    /// Fails unless each item's count has dropped by exactly the number of its sales.
+    /// Fails unless each item's count has changed by exactly its sales, which implies that transfers
+    /// have kept the sum.
     pub(crate) fn verify(mut self, server: &mut Connection, history: &History) -> Result<()> {
         for sample in &history.samples {
-            for item in sample.target(&self.plans).names() {
-                *self.counts.entry(stock_key(item)).or_default() -= 1;
+            let items = sample.target(&self.plans).names();
+            let mut changes = vec![0; items.len()];
+            settle(&mut changes);
+            for (item, change) in items.iter().zip(changes) {
+                *self.counts.entry(stock_key(item)).or_default() += change;
             }
         }
         let keys: Vec<_> = self.counts.keys().collect();

@@ -4,8 +4,8 @@ use std::fmt;
 
 use crate::protocol::Result;
 
-/// Every worker supports `Mutex`, and rlock's also supports `Read`, `Write` and `Set`. Those for
-/// leasehold and Redisson support all variants, except that Redisson's has no `Update`.
+/// Every worker supports `Mutex`, and rlock's also supports `Read`, `Write`, `Set` and `Transfer`.
+/// Those for leasehold and Redisson support all variants, except that Redisson's has no `Update`.
 #[derive(Clone)]
 pub(crate) enum Target {
     Mutex(String),
@@ -19,12 +19,26 @@ pub(crate) enum Target {
     Nested(String),
     /// An item's mutex. The worker decrements the item's [`stock_key`] as part of the release.
     Sale(String),
-    /// A whole sale in one call, which takes the place of the acquire. Nothing is held afterward.
-    Update(String),
+    /// The mutexes of several accounts. The worker [`settle`]s them as part of the release.
+    Transfer(Vec<String>),
+    /// A whole sale or transfer in one call, which takes the place of the acquire. Nothing is held
+    /// afterward.
+    Update(Vec<String>),
 }
 
 pub(crate) fn stock_key(item: &str) -> String {
     format!("stock:{item}")
+}
+
+pub(crate) fn stock_keys(items: &[String]) -> Vec<String> {
+    items.iter().map(|item| stock_key(item)).collect()
+}
+
+/// Sells one of a single item. Of several accounts, the first pays one to each of the others.
+pub(crate) fn settle(counts: &mut [i64]) {
+    let (payer, payees) = counts.split_first_mut().expect("a target has a name");
+    *payer -= payees.len().max(1) as i64;
+    payees.iter_mut().for_each(|count| *count += 1);
 }
 
 impl Target {
@@ -32,6 +46,7 @@ impl Target {
         let Some((kind, rest)) = text.split_once('/') else {
             return Ok(Self::Mutex(text.into()));
         };
+        let names = || rest.split('/').map(String::from).collect();
         match kind {
             "permit" => {
                 let (name, permits) = rest.split_once('/').ok_or("expected a number of permits")?;
@@ -39,24 +54,24 @@ impl Target {
             }
             "read" => Ok(Self::Read(rest.into())),
             "write" => Ok(Self::Write(rest.into())),
-            "set" => Ok(Self::Set(rest.split('/').map(String::from).collect())),
+            "set" => Ok(Self::Set(names())),
+            "transfer" => Ok(Self::Transfer(names())),
             "nested" => Ok(Self::Nested(rest.into())),
             "sale" => Ok(Self::Sale(rest.into())),
-            "update" => Ok(Self::Update(rest.into())),
+            "update" => Ok(Self::Update(names())),
             _ => Err(format!("unknown target: {text}").into()),
         }
     }
 
     pub(crate) fn names(&self) -> &[String] {
         match self {
-            Self::Set(names) => names,
+            Self::Set(names) | Self::Transfer(names) | Self::Update(names) => names,
             Self::Mutex(name)
             | Self::Permit(name, _)
             | Self::Read(name)
             | Self::Write(name)
             | Self::Nested(name)
-            | Self::Sale(name)
-            | Self::Update(name) => std::slice::from_ref(name),
+            | Self::Sale(name) => std::slice::from_ref(name),
         }
     }
 
@@ -65,7 +80,12 @@ impl Target {
         match self {
             Self::Permit(_, permits) => *permits as usize,
             Self::Read(_) | Self::Update(_) => usize::MAX,
-            Self::Mutex(_) | Self::Write(_) | Self::Set(_) | Self::Nested(_) | Self::Sale(_) => 1,
+            Self::Mutex(_)
+            | Self::Write(_)
+            | Self::Set(_)
+            | Self::Nested(_)
+            | Self::Sale(_)
+            | Self::Transfer(_) => 1,
         }
     }
 }
@@ -80,7 +100,8 @@ impl fmt::Display for Target {
             Self::Set(names) => write!(f, "set/{}", names.join("/")),
             Self::Nested(name) => write!(f, "nested/{name}"),
             Self::Sale(name) => write!(f, "sale/{name}"),
-            Self::Update(name) => write!(f, "update/{name}"),
+            Self::Transfer(names) => write!(f, "transfer/{}", names.join("/")),
+            Self::Update(names) => write!(f, "update/{}", names.join("/")),
         }
     }
 }

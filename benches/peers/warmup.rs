@@ -15,7 +15,7 @@ const WINDOW: usize = 10;
 /// The JVM is warm once its throughput rises by less than this from one window to the next.
 const MAX_GAIN: f64 = 0.01;
 /// One cycle, with durations in milliseconds.
-const CYCLE: [(Scenario, u64); 11] = [
+const CYCLE: [(Scenario, u64); 12] = [
     (UNCONTENDED, 200),
     (NEW_NAMES, 300),
     (without_hold(CONTENDED), 700),
@@ -23,6 +23,7 @@ const CYCLE: [(Scenario, u64); 11] = [
     (STOCK_ONE, 500),
     // Threads that share a client also share its subscription, and queue for it inside the JVM.
     (STOCK_HOT, 200),
+    (TRANSFER_PAIRS, 300),
     (SEMAPHORE_UNCONTENDED, 100),
     (without_hold(SEMAPHORE), 300),
     // The last waiter for Redisson's write lock can stall if the holder releases at once.

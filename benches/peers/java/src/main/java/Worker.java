@@ -3,6 +3,7 @@ import java.io.IOException;
 import java.io.InputStreamReader;
 import java.net.Socket;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
@@ -150,8 +151,9 @@ public final class Worker {
             case "write":
                 return lock(client.getReadWriteLock(name).writeLock());
             case "set":
-                var members = Arrays.stream(parts).skip(1).map(this::mutex);
-                return lock(client.getMultiLock(members.toArray(RLock[]::new)));
+                return lockAll(Arrays.copyOfRange(parts, 1, parts.length));
+            case "transfer":
+                return lockForTransfer(Arrays.copyOfRange(parts, 1, parts.length));
             case "sale":
                 return lockForSale(name);
             case "nested":
@@ -180,6 +182,24 @@ public final class Worker {
         return () -> {
             RBucket<Long> count = client.getBucket("stock:" + item, LongCodec.INSTANCE);
             count.set(count.get() - 1);
+            guard.unlock();
+        };
+    }
+
+    private Guard lockAll(String[] names) {
+        var members = Arrays.stream(names).map(this::mutex);
+        return lock(client.getMultiLock(members.toArray(RLock[]::new)));
+    }
+
+    private Guard lockForTransfer(String[] accounts) {
+        Guard guard = lockAll(accounts);
+        return () -> {
+            var keys = Arrays.stream(accounts).map(name -> "stock:" + name).toArray(String[]::new);
+            var buckets = client.getBuckets(LongCodec.INSTANCE);
+            var balances = new HashMap<String, Long>(buckets.get(keys));
+            balances.replaceAll((key, balance) -> balance + 1);
+            balances.merge(keys[0], (long) -keys.length, Long::sum);
+            buckets.set(balances);
             guard.unlock();
         };
     }
