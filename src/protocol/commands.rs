@@ -33,6 +33,11 @@ pub(super) fn first_key(pipeline: &Pipeline) -> Option<&[u8]> {
     })
 }
 
+/// Whether a command can fail after it has written, as a script or a module's command can.
+pub(super) fn may_stop_halfway(name: &[u8]) -> bool {
+    find(name, "EVAL EVALSHA FCALL").is_some() || name.contains(&b'.')
+}
+
 /// Rejects a `pipeline` that cannot be sent, or that uses one of the `reserved` keys of its locks.
 pub(super) fn check(pipeline: &Pipeline, reserved: &[&str]) -> Result<()> {
     check_size(pipeline.cmd_iter().flat_map(words_of).map(<[u8]>::len))?;

@@ -11,7 +11,9 @@ use crate::error::{Delivery, Error, ErrorKind, KeyProblem, Result};
 pub(super) enum Effect {
     None,
     /// Whatever a single command, such as a script, has written until then.
-    OneCommand,
+    OneCommand {
+        may_stop_halfway: bool,
+    },
     /// All that the other commands of a transaction write.
     Commit,
 }
@@ -44,12 +46,16 @@ pub(super) fn decode<T: FromRedisValue>(
     let (message, delivery) = match (effect, failed) {
         (Effect::None, Some(failed)) => (failed, Delivery::NotApplied),
         (Effect::None, None) => (mismatch::<T>(is_single, has_nil), Delivery::NotApplied),
-        (Effect::OneCommand, Some(failed)) if lacks_script => (failed, Delivery::NotApplied),
-        (Effect::OneCommand, Some(failed)) => (
-            format!("{failed}; a script keeps what it has written before an error"),
+        (Effect::OneCommand { may_stop_halfway }, Some(failed))
+            if lacks_script || !may_stop_halfway =>
+        {
+            (failed, Delivery::NotApplied)
+        }
+        (Effect::OneCommand { .. }, Some(failed)) => (
+            format!("{failed}; what it wrote before the error remains"),
             Delivery::MaybeApplied,
         ),
-        (Effect::OneCommand, None) => (
+        (Effect::OneCommand { .. }, None) => (
             format!("the command ran, but {}", mismatch::<T>(is_single, has_nil)),
             Delivery::MaybeApplied,
         ),

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use redis::{Cmd, FromRedisValue, Pipeline, Value, from_redis_value_ref};
 
 use super::command_reads::is_read;
-use super::commands::{self, first_key, main_commands};
+use super::commands::{self, first_key, main_commands, may_stop_halfway};
 use super::keys::{DataKeys, Keys};
 use super::record::Owner;
 use super::results::{self, Effect};
@@ -40,6 +40,8 @@ pub(crate) struct Transaction<'a> {
     fences: Vec<Fence>,
     /// See [`Watched::is_durable`].
     pub(crate) is_durable: bool,
+    /// See [`Watched::is_all_or_nothing`].
+    pub(crate) is_all_or_nothing: bool,
     pipeline: &'a Pipeline,
 }
 
@@ -62,6 +64,7 @@ impl<'a> Transaction<'a> {
             keys,
             fences,
             is_durable: true,
+            is_all_or_nothing: false,
             pipeline,
         })
     }
@@ -75,7 +78,8 @@ impl<'a> Transaction<'a> {
         let effect = if self.is_read() {
             Effect::None
         } else if self.is_single() && !self.is_conditional() {
-            Effect::OneCommand
+            let may_stop_halfway = self.may_stop_halfway();
+            Effect::OneCommand { may_stop_halfway }
         } else {
             Effect::Commit
         };
@@ -106,6 +110,14 @@ impl Watched for Transaction<'_> {
 
     fn is_durable(&self) -> bool {
         self.is_durable
+    }
+
+    fn is_all_or_nothing(&self) -> bool {
+        self.is_all_or_nothing
+    }
+
+    fn may_stop_halfway(&self) -> bool {
+        main_commands(self.pipeline).any(|words| may_stop_halfway(words[0]))
     }
 
     fn commands(&self) -> &Pipeline {

@@ -60,9 +60,9 @@ pub(crate) use acquire::any::lock_any;
 pub(crate) use acquire::set::RawMultiGuard;
 pub(crate) use client::{ClientHandle, ClientInner, Settings};
 pub(crate) use guard::RawGuard;
-#[cfg(feature = "serde")]
-pub(crate) use guard::commit::snapshot;
 pub(crate) use guard::commit::{query, transaction};
+#[cfg(feature = "serde")]
+pub(crate) use guard::commit::{script_transaction, snapshot};
 pub(crate) use guard::reentrant::ReentrantGuard;
 #[cfg(feature = "serde")]
 pub(crate) use guard::store::ValueGuard;

@@ -63,6 +63,12 @@ pub(crate) trait Watched {
     /// has stalled and may have been replaced.
     fn is_durable(&self) -> bool;
 
+    /// Whether the only command is a script of ours, which fails before its first write or not at all.
+    fn is_all_or_nothing(&self) -> bool;
+
+    /// Whether a command can fail after it has written, and with any error, as a script can.
+    fn may_stop_halfway(&self) -> bool;
+
     /// Returns the application's commands alone.
     fn commands(&self) -> &redis::Pipeline;
 

@@ -1,5 +1,5 @@
 //! Eight processes update a `SharedValue` while holders are paused, killed and force-unlocked.
-//! About half of the updates also count themselves in a second value.
+//! About half of their updates also count themselves in a second value.
 //!
 //! `LEASEHOLD_INCREMENTS` sets the number of acknowledged updates in each test.
 
@@ -40,7 +40,7 @@ fn values(spec: &str) -> Values {
 }
 
 /// Makes one update, and returns the new total if it is applied. Any other must leave no trace.
-fn update(values: &Values, writer: &str, after_read: impl FnOnce()) -> Option<u64> {
+fn update(values: &Values, writer: &str, is_set: bool, after_read: impl FnOnce()) -> Option<u64> {
     let Values { ledger, sets } = values;
     let (mut own_count, mut total) = (0, 0);
     let record = |ledger: &mut Ledger| {
@@ -50,7 +50,7 @@ fn update(values: &Values, writer: &str, after_read: impl FnOnce()) -> Option<u6
         ledger.total += 1;
         (own_count, total) = (*count, ledger.total);
     };
-    let result = if fastrand::bool() {
+    let result = if !is_set {
         ledger.update(record)
     } else {
         (ledger, sets).update(|(ledger, sets)| {
@@ -89,7 +89,7 @@ fn worker() {
     let [mut remaining, stall_interval] = [&args[1], &args[2]].map(|n| n.parse::<u64>().unwrap());
     let mut reads = 0;
     while remaining > 0 {
-        let total = update(&values, &writer, || {
+        let total = update(&values, &writer, fastrand::bool(), || {
             reads += 1;
             if reads % stall_interval == 0 {
                 send_line("stalled");
@@ -174,9 +174,10 @@ fn supervise(spec: &str, quota: u64, first_fault: usize, observed: &Mutex<Observ
             Fault::Kill => drop(child.kill()),
             Fault::ForceUnlock => drop(ledger.force_unlock().unwrap()),
         }
-        // Makes the worker's value stale, even if the other workers are done.
+        // Makes the worker's value stale, even if the other workers are done. It may still hold the
+        // lock of the second value.
         eventually_within(secs(120), "another update succeeds", || {
-            let total = update(&values, &supervisor, || ());
+            let total = update(&values, &supervisor, false, || ());
             total
                 .inspect(|total| observed.lock().acknowledge(&supervisor, *total))
                 .is_some()

@@ -281,6 +281,9 @@ fn error_of_a_lone_script_says_what_may_have_happened() {
     let own = assert_err(own, ErrorKind::Command);
     assert!(own.is_indeterminate() && own.message().contains("BUSY sold out"));
     assert!(!own.message().contains("committed"), "{own}");
+
+    let plain = client.query::<()>(pipe().lpush("warm", 1));
+    assert!(!assert_err(plain, ErrorKind::Command).is_indeterminate());
 }
 
 #[rstest]

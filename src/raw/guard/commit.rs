@@ -45,8 +45,26 @@ use crate::wait::Wait;
 /// 2. Thread B drops the guard, and hands the lock off to thread C.
 /// 3. The server finds the owner ID that A expects, and commits during C's critical section.
 pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
+    transaction_with(leases, pipeline, false)
+}
+
+/// Like [`transaction`], for one of our own scripts. Its errors show that it has written nothing, so
+/// a full server or a demoted primary is an outage like any other.
+#[cfg(feature = "serde")]
+pub(crate) fn script_transaction<T: FromRedisValue>(
+    leases: &[&Lease],
+    script: &Pipeline,
+) -> Result<T> {
+    transaction_with(leases, script, true)
+}
+
+fn transaction_with<T: FromRedisValue>(
+    leases: &[&Lease],
+    pipeline: &Pipeline,
+    is_all_or_nothing: bool,
+) -> Result<T> {
     let first = leases[0];
-    let result = commit_fenced(leases, pipeline);
+    let result = commit_fenced(leases, pipeline, is_all_or_nothing);
     first.delay_error(result.map_err(|error| error.or_about(first.subject())))
 }
 
@@ -101,10 +119,15 @@ struct Patience<'a> {
     interruption: Option<&'a Signal>,
 }
 
-fn commit_fenced<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipeline) -> Result<T> {
+fn commit_fenced<T: FromRedisValue>(
+    leases: &[&Lease],
+    pipeline: &Pipeline,
+    is_all_or_nothing: bool,
+) -> Result<T> {
     let first = &leases[0].state;
     let fences = leases.iter().map(|lease| fence_of(lease));
-    let transaction = Transaction::fenced(fences.collect(), pipeline)?;
+    let mut transaction = Transaction::fenced(fences.collect(), pipeline)?;
+    transaction.is_all_or_nothing = is_all_or_nothing;
     let backend = first.backend()?;
     let patience = Patience {
         max_outage: first.policy().max_outage(),

@@ -91,13 +91,17 @@ use crate::{ClientBuilder, ErrorKind, Mutex};
 /// a variant that `#[serde(other)]` stands in for. [`set`](Self::set) replaces everything, and so
 /// does a new value that is not an object.
 ///
-/// If such a field or variant lies deeper, the update fails with [`ErrorKind::InvalidData`] before
-/// it calls your closure. A field with both `skip_deserializing` and `skip_serializing_if` looks
-/// like one that `T` lacks.
+/// If such a field or variant lies deeper, or is the key of a map, the update fails with
+/// [`ErrorKind::InvalidData`] before it calls your closure.
+///
+/// Serde does not say what it ignores, so an update infers that from how `T` reacts to changed JSON.
+/// A field with both `skip_deserializing` and `skip_serializing_if` then looks like one that `T`
+/// lacks. A nested stand-in goes unnoticed if it is a number, or if `skip_serializing_if` omits it.
 ///
 /// | To | Do this |
 /// |---|---|
-/// | Add a field | Give it `#[serde(default)]`. The old version cannot update a value that has a new nested field or variant, so deploy those before you write them. `skip_serializing_if` holds a field back until then. |
+/// | Add a field | Give it `#[serde(default)]`. A nested field also needs `skip_serializing_if`, or a change to its neighbor stores it, and the old version can no longer update the value. Set it only once every process has it. |
+/// | Add a variant | Deploy it everywhere before you store it, or the old version cannot even read the value. To accept unknown variants at any depth, end the enum with `#[serde(untagged)] Other(serde_json::Value)`. |
 /// | Rename a field | Keep its stored name with `#[serde(rename)]`. With an `alias`, the old version can store both names, which the new one cannot read. |
 /// | Remove a field | Give it `#[serde(default)]` in every version, and then `#[serde(skip_serializing)]`. Delete it once every process skips it, and an update has since changed every value. |
 ///
@@ -261,18 +265,17 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///
     /// # Examples
     ///
-    /// A sale starts over if an operator has restocked meanwhile:
+    /// A sale starts over a few times, in case an operator has restocked meanwhile:
     ///
     /// ```
     /// # let server = leasehold::testing::Server::start()?;
     /// # let client = server.client();
-    /// use leasehold::ErrorKind;
-    ///
     /// let stock = client.shared_value::<u32>("stock:tea");
     /// let sell_one = |stock: &mut u32| stock.checked_sub(1).map(|left| *stock = left).is_some();
+    /// let mut retries = 0;
     /// let is_sold = loop {
     ///     match stock.update(sell_one) {
-    ///         Err(error) if error.kind() == ErrorKind::Changed => continue,
+    ///         Err(error) if error.is_retryable() && retries < 3 => retries += 1,
     ///         result => break result?,
     ///     }
     /// };
@@ -405,7 +408,8 @@ impl<T: DeserializeOwned + Default> SharedValue<T> {
     }
 
     /// Like [`get`](Self::get), but limits the retries during an outage with the timeout and
-    /// cancellation token of a [`Wait`]. It always makes at least one attempt.
+    /// cancellation token of a [`Wait`]. It always makes at least one attempt, and can take up to a
+    /// second longer than the timeout if the server hangs.
     ///
     /// # Errors
     ///

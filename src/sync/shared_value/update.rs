@@ -18,11 +18,13 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{
     Change, Expected, MAX_INLINE_LEN, MAX_UPDATE_LEN, StoredValue, Write, store_long,
 };
-use crate::raw::{Reading, ValueGuard, transaction};
+use crate::raw::{Reading, ValueGuard, script_transaction, transaction};
 use crate::util::slot::slot_of;
 use crate::wait::Wait;
 
 const MAX_VALUES: usize = 64;
+/// The most new JSON that a set sends in its store, during which nothing renews the leases.
+const MAX_STORE_LEN: usize = 128 << 10;
 
 /// For each value, its new JSON if that differs.
 pub(super) type Changes = Vec<Option<Vec<u8>>>;
@@ -53,17 +55,20 @@ pub(super) fn update<R, E: From<Error>>(
     for (entry, &position) in entries.iter().zip(&order) {
         stored[position] = entry.stored();
     }
-    let result = check_stored(&entries).map_err(E::from);
-    let result = result
-        .and_then(|()| f(&stored))
-        .and_then(|(output, mut changes)| {
-            let lengths = changes.iter().flatten().map(Vec::len);
-            check_len(slots[0], lengths.sum())?;
-            for (entry, &position) in entries.iter_mut().zip(&order) {
-                entry.new = changes[position].take().map(Arc::new);
-            }
-            Ok(output)
-        });
+    let apply = || -> Result<(R, Changes), E> {
+        check_stored(&entries)?;
+        let (output, changes) = f(&stored)?;
+        let pairs = changes.iter().zip(&stored);
+        let values = pairs.filter_map(|(new, old)| new.as_deref().or(*old));
+        check_len(slots[0], values.map(<[u8]>::len).sum())?;
+        Ok((output, changes))
+    };
+    let result = apply().map(|(output, mut changes)| {
+        for (entry, &position) in entries.iter_mut().zip(&order) {
+            entry.new = changes[position].take().map(Arc::new);
+        }
+        output
+    });
     // Even the closure's error counts only if the values that it was given do.
     commit(guard, &entries)?;
     result
@@ -89,7 +94,7 @@ pub(super) fn sort(slots: &[&Slot]) -> Result<Vec<usize>> {
                 .with_hint("create them all with one client")
         } else if slot.key == previous.key {
             Error::invalid("the value occurs twice in one set")
-                .with_hint("handle that case first, such as a transfer to the same account")
+                .with_hint("merge repeated items, and reject a transfer to the same account")
         } else if is_cluster && slot_of(&*slot.key) != slot_of(&*previous.key) {
             Error::invalid("on a cluster, the values of a set must share a hash slot")
                 .with_hint("give their names one hash tag, as in {bank}:alice and {bank}:bob")
@@ -171,14 +176,28 @@ fn commit(mut guard: ValueGuard, entries: &[Entry]) -> Result<()> {
     let is_short = writes.iter().all(|write| write.len() <= MAX_INLINE_LEN);
     // Values that have come with several grants were read at different times, so they have to be
     // compared even if none has changed. Beside a long one, they were all read at once.
-    if entries.iter().all(|entry| entry.new.is_none()) && (is_alone || !is_short) {
+    let is_unchanged = entries.iter().all(|entry| entry.new.is_none());
+    if is_unchanged && (is_alone || !is_short) {
         return guard.leave_unchanged(is_short.then(|| anchor.old.clone()));
     }
-    if is_short {
-        return guard.store(writes, Some(anchor.next())).map(drop);
+    let new_len: usize = entries
+        .iter()
+        .flat_map(|it| &it.new)
+        .map(|it| it.len())
+        .sum();
+    if is_short && new_len <= MAX_STORE_LEN {
+        return match guard.store(writes, Some(anchor.next())) {
+            Err(error) if is_unchanged && error.is_indeterminate() => {
+                let message = "failed to check that the values belong together";
+                anchor
+                    .slot
+                    .named(Err(Error::unavailable(message).with_nodes_of(&error)))
+            }
+            result => result.map(drop),
+        };
     }
     guard.catch_up()?;
-    let (changed,): (Option<usize>,) = transaction(&guard.leases(), &store_long(&writes))?;
+    let (changed,): (Option<usize>,) = script_transaction(&guard.leases(), &store_long(&writes))?;
     match changed {
         Some(index) => entries
             .get(index)

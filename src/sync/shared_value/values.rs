@@ -15,12 +15,13 @@ use crate::wait::Wait;
 /// Several [`SharedValue`]s that change together or not at all, such as the accounts of a transfer.
 ///
 /// This is implemented for tuples of up to twelve handles, which may have different types, and for
-/// slices. They can be nested, as in `(&order, &items[..])`. A set has up to 64 different values of
-/// one client. On Cluster or behind a proxy, their names need the same hash tag.
+/// slices. They can be nested, as in `(&order, &items[..])`. A set has up to 64 values of one
+/// client, each only once, so merge repeated items first. On Cluster or behind a proxy, their names need the same hash tag.
 ///
 /// # Examples
 ///
-/// A transfer stores itself under its ID, so that it is safe to repeat after any error:
+/// A transfer stores itself under its ID, so that it is safe to repeat. Do that a few times if
+/// `error.downcast_ref().is_some_and(leasehold::Error::may_start_over)`, as after an operator's credit:
 ///
 /// ```
 /// # let server = leasehold::testing::Server::start()?;
@@ -70,6 +71,10 @@ use crate::wait::Wait;
 /// lock and value, stores the results, and releases the locks. If the values are free, that takes
 /// two round trips, as it does for a single value, whose rules apply to each of them. The exception
 /// is that a value that expires during the update fails it with [`ErrorKind::Changed`].
+///
+/// If a value has more than 16 KiB, or the new ones have more than 128 KiB in all, the update uses
+/// transactions instead. It is just as atomic, but a lost reply then makes it
+/// [indeterminate](Error::is_indeterminate).
 ///
 /// The locks are taken in the same order everywhere, so sets never deadlock. Threads share
 /// [turns](SharedValue#a-hot-value) only at the value with the shortest name, so if most updates have
@@ -143,11 +148,14 @@ pub trait SharedValues {
 
     /// Fetches a snapshot of all the values at one moment, in one round trip and without their locks.
     ///
-    /// A slice has a `get` of its own, so call `SharedValues::get(&handles[..])` for one.
+    /// A slice has a `get` of its own, so call `SharedValues::get(&handles[..])` for one. To read
+    /// more than 64 values, send `MGET` with their [keys](SharedValue::key) in a
+    /// [query](crate::Client::query).
     ///
     /// # Errors
     ///
-    /// Those of [`SharedValue::get`], and those of [`update`](Self::update) for a wrong set.
+    /// Those of [`SharedValue::get`], and those of [`update`](Self::update) for a wrong set. This
+    /// needs `MULTI`, which some [proxies](crate::guide::servers#proxies) lack.
     fn get(&self) -> Result<Self::Values> {
         let slots = slots_of(self);
         update::sort(&slots)?;

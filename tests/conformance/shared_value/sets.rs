@@ -265,6 +265,28 @@ fn long_value_is_downloaded_once_and_compared_with_the_others() -> TestResult {
 }
 
 #[test]
+fn long_update_rides_out_a_full_server() -> TestResult {
+    let servers = Standalone::start();
+    let value = value::<String>(&servers);
+    value.set(&long_text())?;
+    let server = servers.server.clone();
+    let attempts = AtomicUsize::new(0);
+    let free_memory = move |request: &Request| {
+        if named("EXEC")(request) && attempts.fetch_add(1, SeqCst) == 2 {
+            lift_memory_limit(&mut server.connection());
+        }
+        false
+    };
+    value.update(|text| {
+        text.push('y');
+        servers.query::<()>("CONFIG SET maxmemory 1");
+        servers.proxy.always(free_memory, Action::DropRequest);
+    })?;
+    assert_eq!(value.get()?, long_text() + "y");
+    Ok(())
+}
+
+#[test]
 #[ignore = "long level"]
 fn value_above_the_limit_of_an_update_can_only_be_replaced() -> TestResult {
     let servers = Standalone::start();

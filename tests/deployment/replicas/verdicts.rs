@@ -255,6 +255,7 @@ fn commit_is_not_confirmed_if_the_primary_dies_during_the_hold() -> TestResult {
     assert_fails(commit(&guard), ErrorKind::Indeterminate);
     assert!(death.hits() > 0 && guard.check().is_err());
     // The drop of the guard waits until the replica has the release.
+    death.remove();
     servers.replica().resume()?;
     Ok(())
 }

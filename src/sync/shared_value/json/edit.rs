@@ -5,6 +5,15 @@ use std::collections::HashMap;
 use super::review::{Field, Role};
 use super::text::{self, Member};
 
+/// Whose stored bytes an edit keeps.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Keep {
+    /// Those of every field that the closure has not changed.
+    Unchanged,
+    /// Only those that the type could not write itself.
+    Unknown,
+}
+
 /// A member of the new object.
 struct Entry<'a> {
     /// Entries are sorted by this, and otherwise keep their order.
@@ -22,6 +31,7 @@ pub(super) fn edit(
     fields: &[Field<'_>],
     before: &str,
     after: &str,
+    keep: Keep,
 ) -> Option<String> {
     let before = text::members(before)?;
     let after = text::members(after)?;
@@ -49,7 +59,8 @@ pub(super) fn edit(
         if let Some(&index) = after_at.get(name(field)) {
             let new = &after[index];
             let old = before_at.get(name(field)).map(|&at| before[at].value);
-            if !field.is_intact || old != Some(new.value) {
+            let may_stay = field.has_stand_in || (field.is_intact && keep == Keep::Unchanged);
+            if !may_stay || old != Some(new.value) {
                 entry.value = new.value;
             }
             if let Role::Alias(_) = field.role {

@@ -20,10 +20,10 @@ pub(super) fn unparsable<T>(json: &[u8], error: &serde_json::Error) -> Error {
     } else if error.to_string().starts_with("invalid type: null") {
         "the JSON has null there, as Go writes for an empty list or map; make that field an Option"
     } else {
-        "compare the stored JSON with the type, and correct a wrong value with SET; give a new \
-         field #[serde(default)], and a renamed one #[serde(rename)] with its stored name instead \
-         of an alias; add any new variant to its enum; only if the data is corrupt, discard it \
-         with set() or remove()"
+        "compare the stored JSON with the type; give a new field #[serde(default)], and a renamed \
+         one #[serde(rename)] with its stored name instead of an alias; add any new variant to its \
+         enum; only if the data is corrupt, correct it with SET, or discard it with set() or \
+         remove()"
     };
     invalid_data::<T>("the stored JSON does not parse as")
         .with_suffix(&place(error.line(), error.column()))

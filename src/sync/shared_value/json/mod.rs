@@ -8,6 +8,7 @@ mod edit;
 mod errors;
 mod floats;
 mod limits;
+mod pairs;
 mod probe;
 mod review;
 mod sample;
@@ -20,6 +21,7 @@ use std::mem;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::edit::Keep;
 use self::limits::{Excess, MAX_BYTES};
 use self::review::Field;
 use crate::error::Result;
@@ -67,16 +69,34 @@ impl<'a> Draft<'a> {
         if json == self.before {
             return Ok(None);
         }
-        if let Some((stored, fields)) = &self.object
-            && let Some(edited) = edit::edit(stored, fields, &self.before, &json)
-        {
+        let read_back = read_back::<T>(&json)?;
+        if let Some(edited) = self.edit::<T>(&json, &read_back) {
             json = edited;
         }
         if json.len() > MAX_BYTES {
             return Err(errors::beyond_limit(Excess::Size));
         }
-        check_readable::<T>(&json)?;
         Ok(Some(json.into()))
+    }
+
+    /// Returns the stored object with the changes of `json`, which reads back as `expected`.
+    ///
+    /// The old bytes of one field can change the meaning of another, as a version or a unit does. An
+    /// edit therefore counts only if it reads back as the same value.
+    fn edit<T: Serialize + DeserializeOwned>(&self, json: &str, expected: &T) -> Option<String> {
+        let (stored, fields) = self.object.as_ref()?;
+        let expected = serde_json::to_string(expected).ok()?;
+        let is_expected =
+            |json: &str| round_trip::<T>(json).map(|it| text::is_same(&it, &expected));
+
+        let minimal = edit::edit(stored, fields, &self.before, json, Keep::Unchanged)?;
+        if is_expected(&minimal) == Some(true) {
+            return Some(minimal);
+        }
+        // If this differs too, the closure has chosen a variant that has one of the unknown fields,
+        // and so has replaced it. But a type with a random default never reads back the same.
+        let safe = edit::edit(stored, fields, &self.before, json, Keep::Unknown)?;
+        (is_expected(&safe)? || !is_expected(json)?).then_some(safe)
     }
 }
 
@@ -95,7 +115,7 @@ pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u
     }
     let json = serialize(value)?;
     check_floats(value, &json)?;
-    check_readable::<T>(&json)?;
+    read_back::<T>(&json)?;
     Ok(json.into())
 }
 
@@ -104,9 +124,13 @@ fn serialize<T: Serialize>(value: &T) -> Result<String> {
 }
 
 /// Rejects JSON that would make every later read fail.
-fn check_readable<T: DeserializeOwned>(json: &str) -> Result<()> {
-    serde_json::from_str::<T>(json).map_err(|_| errors::unreadable::<T>())?;
-    Ok(())
+fn read_back<T: DeserializeOwned>(json: &str) -> Result<T> {
+    serde_json::from_str(json).map_err(|_| errors::unreadable::<T>())
+}
+
+/// Returns what a `T` writes once it has read `json`.
+fn round_trip<T: Serialize + DeserializeOwned>(json: &str) -> Option<String> {
+    serde_json::to_string(&serde_json::from_str::<T>(json).ok()?).ok()
 }
 
 /// Rejects a NaN or an infinity whose `null` reads back as something else, such as `None`.

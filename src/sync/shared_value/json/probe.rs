@@ -19,18 +19,20 @@ const JUNK_NAME: &str = r#""\u0001?""#;
 
 pub(super) struct Probe<'a> {
     stored: &'a str,
-    /// The census of what the type writes for `stored`.
+    /// What the type writes for `stored`, and the census of that.
+    written: &'a str,
     census: Census,
     round_trip: fn(&str) -> Option<String>,
 }
 
 impl<'a> Probe<'a> {
     /// `written` is what a `T` writes once it has read `stored`.
-    pub(super) fn new<T: Serialize + DeserializeOwned>(stored: &'a str, written: &str) -> Self {
+    pub(super) fn new<T: Serialize + DeserializeOwned>(stored: &'a str, written: &'a str) -> Self {
         Self {
             stored,
+            written,
             census: Census::of(written),
-            round_trip: |json| serde_json::to_string(&serde_json::from_str::<T>(json).ok()?).ok(),
+            round_trip: super::round_trip::<T>,
         }
     }
 
@@ -52,9 +54,25 @@ impl<'a> Probe<'a> {
         census.is_some_and(|census| census.has_shape_of(&self.census))
     }
 
-    /// Whether the type reads `value` as it would any name that it does not know.
-    pub(super) fn has_stand_in(&self, value: &str) -> bool {
-        self.census_with(self.range(value), JUNK_NAME).as_ref() == Some(&self.census)
+    /// Whether the type reads the string `stored` as it would any name that it does not know, given
+    /// that it has `written` another for it.
+    pub(super) fn has_stand_in(&self, stored: &str, written: &str) -> bool {
+        let count = |json: &str| json.matches(written).count();
+        let expected = count(self.written);
+        let output = || self.output_with(self.range(stored), JUNK_NAME);
+        expected > count(self.stored) && output().is_some_and(|it| count(&it) == expected)
+    }
+
+    /// Whether the type reads `value` as an enum that accepts any variant, and writes nothing for it.
+    pub(super) fn has_unwritten_stand_in(&self, value: &str) -> bool {
+        let census = self.census_with(self.range(value), &format!("{{{JUNK_NAME}:null}}"));
+        census.is_some_and(|census| census.has_shape_of(&self.census)) && !self.is_opaque(value)
+    }
+
+    /// Whether `member` belongs to a map, which unlike a struct accepts it twice.
+    pub(super) fn is_entry(&self, member: &Member<'_>) -> bool {
+        let twice = format!("{0},{1}:{0}", member.value, member.key);
+        self.output_with(self.range(member.value), &twice).is_some()
     }
 
     /// Whether `member` is the same field as `other`, which the type writes.
@@ -62,29 +80,27 @@ impl<'a> Probe<'a> {
         self.census_with(self.range(member.key), other.key).as_ref() == Some(&self.census)
     }
 
-    /// Returns what the type writes if it reads the stored JSON once more.
-    pub(super) fn write_again(&self) -> Option<String> {
-        (self.round_trip)(self.stored)
-    }
-
     fn range(&self, part: &str) -> Range<usize> {
         text::range(self.stored, part)
     }
 
-    /// Returns `None` if the type rejects the `replacement`.
-    fn census_with(&self, range: Range<usize>, replacement: &str) -> Option<Census> {
+    /// Returns what the type writes with this `replacement`, or `None` if it rejects that.
+    fn output_with(&self, range: Range<usize>, replacement: &str) -> Option<String> {
         let (before, after) = (&self.stored[..range.start], &self.stored[range.end..]);
-        let written = (self.round_trip)(&[before, replacement, after].concat())?;
-        Some(Census::of(&written))
+        (self.round_trip)(&[before, replacement, after].concat())
+    }
+
+    fn census_with(&self, range: Range<usize>, replacement: &str) -> Option<Census> {
+        Some(Census::of(&self.output_with(range, replacement)?))
     }
 }
 
 /// How often each byte occurs in some JSON. Unlike the text, this is the same for equal hash maps.
 #[derive(PartialEq)]
-pub(super) struct Census([u32; 256]);
+struct Census([u32; 256]);
 
 impl Census {
-    pub(super) fn of(json: &str) -> Self {
+    fn of(json: &str) -> Self {
         let mut counts = [0; 256];
         for byte in json.bytes() {
             counts[usize::from(byte)] += 1;

@@ -12,11 +12,11 @@ use std::collections::HashMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::errors;
 use super::limits::MAX_DEPTH;
-use super::probe::{Census, Probe};
+use super::probe::Probe;
 use super::sample::Sampler;
 use super::text::{self, Member};
+use super::{errors, pairs};
 use crate::error::Result;
 
 /// An object with more members than this is taken for a map, which reads all of them.
@@ -30,6 +30,8 @@ pub(super) struct Field<'a> {
     pub(super) role: Role,
     /// Whether its bytes may stay if the closure does not change it.
     pub(super) is_intact: bool,
+    /// Whether it is a variant that the type does not know.
+    pub(super) has_stand_in: bool,
 }
 
 /// What a type does with a stored member.
@@ -48,6 +50,7 @@ enum Question {
     Role,
     Opacity,
     Difference,
+    Merge,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -76,7 +79,7 @@ pub(super) fn review<'a, T: Serialize + DeserializeOwned>(
         probe: Probe::new::<T>(stored, written),
         sampler: Sampler::new(),
         is_intact: true,
-        has_defaults: false,
+        has_stand_in: false,
     };
     let result = match (text::members(stored), text::members(written)) {
         (Some(stored), Some(written)) => review.outermost(stored, &written).map(Some),
@@ -89,13 +92,13 @@ pub(super) fn review<'a, T: Serialize + DeserializeOwned>(
     })
 }
 
-struct Review<'a> {
-    probe: Probe<'a>,
+struct Review<'p> {
+    probe: Probe<'p>,
     sampler: Sampler<Question, Answer>,
     /// Whether the type writes all that it reads of the current outer field, and the reverse.
     is_intact: bool,
-    /// Whether it adds a default to any nested object.
-    has_defaults: bool,
+    /// Whether that field is a variant that it does not know.
+    has_stand_in: bool,
 }
 
 /// The members that a type writes for one object.
@@ -125,8 +128,8 @@ impl<'w> Written<'w> {
     }
 }
 
-impl<'a> Review<'a> {
-    fn outermost(
+impl Review<'_> {
+    fn outermost<'a>(
         &mut self,
         stored: Vec<Member<'a>>,
         members: &[Member<'_>],
@@ -135,31 +138,20 @@ impl<'a> Review<'a> {
         let mut fields = Vec::new();
         for member in stored {
             self.is_intact = true;
+            self.has_stand_in = false;
             let role = self.member(&member, &mut written, 0)?;
             fields.push(Field {
                 stored: member,
                 role,
                 is_intact: self.is_intact,
+                has_stand_in: self.has_stand_in,
             });
-        }
-        // A random default has to be stored, because the closure may have relied on it.
-        if self.has_defaults {
-            let again = self.probe.write_again().unwrap_or_default();
-            let again = text::members(&again).unwrap_or_default();
-            let again = Written::new(&[], Some(&again));
-            for field in &mut fields {
-                let census = |it: &Written<'_>| {
-                    let value = it.values.get(&*field.stored.name);
-                    value.map(|value| Census::of(value))
-                };
-                field.is_intact &= census(&written) == census(&again);
-            }
         }
         Ok(fields)
     }
 
     /// Reviews a `member` of an object at `depth`, and all that it contains.
-    fn member(
+    fn member<'a>(
         &mut self,
         member: &Member<'a>,
         written: &mut Written<'_>,
@@ -173,7 +165,7 @@ impl<'a> Review<'a> {
         self.sampler.enter_member(depth, &member.name);
         let mut role = Role::Written;
         if counterpart.is_none() {
-            role = self.role_of_unwritten(member, written, depth);
+            role = self.role_of_unwritten(member, written, depth)?;
         }
         if let Role::Alias(name) = &role {
             match written.added.iter().position(|it| it.name == *name) {
@@ -183,10 +175,12 @@ impl<'a> Review<'a> {
             }
         }
         if role != Role::Unknown {
-            let field = Some(member).filter(|_| !written.is_map);
+            let field = (!written.is_map).then_some(member);
             match self.value(member.value, counterpart, field, depth + 1) {
                 // If the closure changes such an outer field, it replaces the variant itself.
-                Err(Loss::Variant(value)) if depth == 0 && value == member.value => {}
+                Err(Loss::Variant(value)) if depth == 0 && value == member.value => {
+                    self.has_stand_in = true
+                }
                 result => result?,
             }
         }
@@ -194,7 +188,12 @@ impl<'a> Review<'a> {
         Ok(role)
     }
 
-    fn role_of_unwritten(&mut self, member: &Member<'_>, written: &Written, depth: usize) -> Role {
+    fn role_of_unwritten<'a>(
+        &mut self,
+        member: &Member<'a>,
+        written: &Written,
+        depth: usize,
+    ) -> Result<Role, Loss<'a>> {
         let probe = &self.probe;
         let answer = self.sampler.ask(Question::Role, depth, &member.name, || {
             if !probe.is_read(member, written.is_discarded) {
@@ -202,18 +201,32 @@ impl<'a> Review<'a> {
             }
             let may_be_struct = written.added.len() <= MAX_ALIASES;
             let mut added = written.added.iter().filter(|_| may_be_struct);
-            let other = added.find(|other| probe.is_alias(member, other));
-            Answer::Role(other.map_or(Role::Dropped, |it| Role::Alias(it.name.to_string())))
+            match added.find(|other| probe.is_alias(member, other)) {
+                Some(other)
+                    if probe.is_entry(member) && probe.has_stand_in(member.key, other.key) =>
+                {
+                    Answer::StandIn
+                }
+                Some(other) => Answer::Role(Role::Alias(other.name.to_string())),
+                // The type may skip its stand-in, or the whole field. Keeping it is harmless.
+                None if depth == 0
+                    && member.value.starts_with('"')
+                    && probe.has_unwritten_stand_in(member.value) =>
+                {
+                    Answer::Role(Role::Unknown)
+                }
+                None => Answer::Role(Role::Dropped),
+            }
         });
-        let Answer::Role(role) = answer else {
-            unreachable!("each question has its own answers");
-        };
-        role
+        match answer {
+            Answer::Role(role) => Ok(role),
+            _ => Err(Loss::Variant(member.key)),
+        }
     }
 
     /// Reviews a `stored` value, for which the type may have `written` another. It belongs to
     /// `member`, unless it is in an array or a map.
-    fn value(
+    fn value<'a>(
         &mut self,
         stored: &'a str,
         written: Option<&str>,
@@ -263,7 +276,10 @@ impl<'a> Review<'a> {
         let answer = self.sampler.ask(Question::Difference, depth, name, || {
             if member.is_some_and(|member| !probe.is_read(member, false)) {
                 Answer::Ignored
-            } else if string.is_some() && probe.has_stand_in(stored) && !probe.is_opaque(stored) {
+            } else if string.is_some()
+                && probe.has_stand_in(stored, written)
+                && !probe.is_opaque(stored)
+            {
                 Answer::StandIn
             } else {
                 Answer::Understood
@@ -288,7 +304,7 @@ impl<'a> Review<'a> {
         })
     }
 
-    fn object(
+    fn object<'a>(
         &mut self,
         stored: &[Member<'a>],
         written: Option<&str>,
@@ -306,40 +322,49 @@ impl<'a> Review<'a> {
             }
         }
         self.sampler.return_to(place);
-        self.has_defaults |= !written.added.is_empty();
+        // A default has to be stored if the next read would make up another. Reading again cannot
+        // show that for a time or a date, which changes only later.
+        self.is_intact &= !written.added.iter().any(|it| may_be_time(it.value));
         Ok(())
     }
 
-    /// A set has its own order, so equal elements are paired first, and then the others in turn.
-    fn array(
+    fn array<'a>(
         &mut self,
-        mut stored: Vec<&'a str>,
+        stored: Vec<&'a str>,
         written: Option<&str>,
         depth: usize,
     ) -> Result<(), Loss<'a>> {
-        let mut written = written.and_then(text::elements).unwrap_or_default();
-        let all_stored = stored.clone();
-        remove_each(&mut stored, &written);
-        remove_each(&mut written, &all_stored);
-        let mut written = written.into_iter();
-        for element in stored {
-            self.value(element, written.next(), None, depth + 1)?;
+        let written = written.and_then(text::elements);
+        let pairs = pairs::unequal(&stored, written.as_deref().unwrap_or_default());
+        for (position, (element, counterpart)) in pairs.into_iter().enumerate() {
+            let place = self.sampler.place();
+            self.sampler.enter_element(depth, position);
+            if written.is_some() && counterpart.is_none() && self.is_merged_variant(element, depth)
+            {
+                return Err(Loss::Variant(element));
+            }
+            self.value(element, counterpart, None, depth + 1)?;
+            self.sampler.return_to(place);
         }
         Ok(())
     }
+
+    /// Whether a set has dropped `element` because it already has that one's stand-in.
+    fn is_merged_variant(&mut self, element: &str, depth: usize) -> bool {
+        let probe = &self.probe;
+        let ask = || {
+            if probe.has_unwritten_stand_in(element) {
+                Answer::StandIn
+            } else {
+                Answer::Understood
+            }
+        };
+        element.starts_with('"')
+            && self.sampler.ask(Question::Merge, depth, "", ask) == Answer::StandIn
+    }
 }
 
-/// Removes one of `elements` for each equal one of `others`.
-fn remove_each(elements: &mut Vec<&str>, others: &[&str]) {
-    let mut counts = HashMap::<&str, usize>::new();
-    for other in others {
-        *counts.entry(other).or_default() += 1;
-    }
-    elements.retain(|element| match counts.get_mut(*element) {
-        Some(count @ 1..) => {
-            *count -= 1;
-            false
-        }
-        _ => true,
-    });
+fn may_be_time(json: &str) -> bool {
+    let is_year = |window: &[u8]| window.iter().all(u8::is_ascii_digit);
+    json.as_bytes().windows(4).any(is_year)
 }

@@ -15,6 +15,8 @@ use super::text::Member;
 
 /// The most values of a feature that count, and the most members of an object that may be its tag.
 const MAX_VARIETY: usize = 64;
+/// The most elements of an array that are told apart. A longer one is a list.
+const MAX_TUPLE_LEN: usize = 4;
 /// The most names at one depth that are told apart. More are the keys of a map.
 const MAX_NAMES: usize = 256;
 
@@ -26,8 +28,11 @@ enum Feature {
     Keys(usize),
     /// The string at this position in the object at this depth.
     String(usize, usize),
-    /// What the type writes for the place itself.
-    Written,
+    /// The position in the array at this depth, which may be a tuple.
+    Position(usize),
+    /// What the type writes for the place itself. Each position has its own, so that the times in
+    /// one cannot crowd out a variant in the next.
+    Written(usize),
 }
 
 /// The places of one kind: a question `Q`, a depth and a name.
@@ -35,7 +40,7 @@ type Class<Q> = (Q, usize, Option<u64>);
 
 pub(super) struct Sampler<Q, A> {
     hasher: RandomState,
-    /// The features of the current place, with a hash of each value.
+    /// The features of the current place, with each value or its hash.
     features: Vec<(Feature, u64)>,
     names: HashMap<usize, HashSet<u64>>,
     classes: HashMap<Class<Q>, Answers<A>>,
@@ -82,8 +87,17 @@ impl<Q: Eq + Hash, A: Clone> Sampler<Q, A> {
         self.add(Feature::Key(depth), name);
     }
 
+    pub(super) fn enter_element(&mut self, depth: usize, position: usize) {
+        let position = position.min(MAX_TUPLE_LEN) as u64;
+        self.features.push((Feature::Position(depth), position));
+    }
+
     pub(super) fn enter_written(&mut self, json: &str) {
-        self.add(Feature::Written, json);
+        let position = match self.features.last() {
+            Some(&(Feature::Position(_), position)) => position as usize,
+            _ => 0,
+        };
+        self.add(Feature::Written(position), json);
     }
 
     fn add(&mut self, feature: Feature, value: impl Hash) {

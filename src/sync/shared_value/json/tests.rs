@@ -3,7 +3,7 @@
 //! `LEASEHOLD_SEEDS=100000` runs more seeds.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::env;
 
 use fastrand::Rng;
@@ -329,4 +329,139 @@ fn one_unknown_field_is_found_among_many_known_ones_of_the_same_name() {
     let stored = entries(300, r#"{"type":"Short","n":1,"NEW_or_retired":1}"#);
     let error = update(&stored, |_: &mut Entries| {}).unwrap_err();
     assert!(error.message().contains("NEW_or_retired"), "{error}");
+}
+
+#[derive(Default, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+enum Currency {
+    Euro,
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+#[test]
+fn unknown_variant_is_found_as_a_key_and_beside_a_random_default() {
+    #[derive(Deserialize, Serialize)]
+    struct Payment {
+        #[serde(default = "random_id")]
+        id: u128,
+        currency: Currency,
+    }
+    fn random_id() -> u128 {
+        fastrand::u128(..)
+    }
+
+    let balances = r#"{"Euro":1,"NEW":2}"#;
+    assert!(update(balances, |_: &mut BTreeMap<Currency, u8>| {}).is_err());
+    assert!(update(r#"[{"currency":"NEW"}]"#, |_: &mut Vec<Payment>| {}).is_err());
+    assert!(
+        update(r#"[{"currency":"Euro"}]"#, |it: &mut Vec<Payment>| it
+            .clear())
+        .is_ok()
+    );
+}
+
+#[test]
+fn outer_variant_stays_although_its_stand_in_is_not_written() {
+    #[derive(Default, Deserialize, Serialize)]
+    struct Account {
+        n: u8,
+        #[serde(default, skip_serializing_if = "is_unknown")]
+        currency: Currency,
+    }
+    fn is_unknown(currency: &Currency) -> bool {
+        *currency == Currency::Unknown
+    }
+
+    let after = update(r#"{"n":1,"currency":"NEW"}"#, |it: &mut Account| it.n += 1);
+    assert_eq!(after.unwrap(), r#"{"n":2,"currency":"NEW"}"#);
+}
+
+#[test]
+fn old_bytes_do_not_change_the_meaning_of_the_new_ones() {
+    #[derive(Clone, Default, Deserialize, Serialize)]
+    struct Stored {
+        version: u8,
+        balance: u32,
+    }
+    /// Version 1 has dollars, and version 2 has cents.
+    #[derive(Clone, Default, Deserialize, Serialize)]
+    #[serde(from = "Stored", into = "Stored")]
+    struct Cents(u32);
+    impl From<Stored> for Cents {
+        fn from(Stored { version, balance }: Stored) -> Self {
+            Self(if version == 1 { 100 * balance } else { balance })
+        }
+    }
+    impl From<Cents> for Stored {
+        fn from(Cents(balance): Cents) -> Self {
+            Self {
+                version: 2,
+                balance,
+            }
+        }
+    }
+    let after = update(r#"{"NEW":0,"version":1,"balance":5}"#, |it: &mut Cents| {
+        it.0 -= 100
+    });
+    assert_eq!(after.unwrap(), r#"{"NEW":0,"version":2,"balance":400}"#);
+
+    #[derive(Default, Deserialize, Serialize)]
+    #[serde(untagged)]
+    enum Payment {
+        Paid {
+            receipt: u8,
+        },
+        Pending {
+            amount: u8,
+        },
+        Failed {
+            error: u8,
+        },
+        #[default]
+        None,
+    }
+    let fail = |it: &mut Payment| *it = Payment::Failed { error: 7 };
+    assert_eq!(
+        update(r#"{"receipt":1,"amount":5}"#, fail).unwrap(),
+        r#"{"error":7}"#
+    );
+}
+
+#[test]
+fn default_that_is_a_time_is_stored_with_the_next_change() {
+    #[derive(Default, Deserialize, Serialize)]
+    struct Visitor {
+        #[serde(default = "today")]
+        first_seen: String,
+    }
+    fn today() -> String {
+        "2027-01-09".into()
+    }
+
+    let add = |it: &mut BTreeMap<u8, Option<Visitor>>| drop(it.insert(2, None));
+    assert!(update(r#"{"1":{}}"#, add).unwrap().contains(&today()));
+}
+
+#[test]
+fn elements_of_a_set_are_reviewed_in_any_order() {
+    #[derive(Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+    #[serde(tag = "type")]
+    enum Item {
+        Plain {
+            id: u8,
+            currency: Currency,
+        },
+        Noted {
+            id: u8,
+            currency: Currency,
+            note: u8,
+        },
+    }
+    let clear = |it: &mut BTreeSet<Item>| it.clear();
+    let noted = r#"{"note":5,"type":"Noted","id":2,"currency":"Euro"}"#;
+    let plain = r#""type": "Plain", "id": 1, "currency": "Unknown""#;
+    assert!(update(&format!("[{noted},{{{plain}}}]"), clear).is_ok());
+    assert!(update(&format!(r#"[{noted},{{{plain},"note":7}}]"#), clear).is_err());
+    assert!(update(r#"["Unknown","NEW"]"#, |_: &mut BTreeSet<Currency>| {}).is_err());
 }

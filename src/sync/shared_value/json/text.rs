@@ -2,12 +2,15 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 
 use serde::Deserializer as _;
 use serde::de::{Error, MapAccess, Visitor};
 use serde_json::Deserializer;
 use serde_json::value::RawValue;
+
+use super::limits::MAX_DEPTH;
 
 /// A key of an object, and its value.
 #[derive(Clone)]
@@ -42,6 +45,23 @@ pub(super) fn string(json: &str) -> Option<Cow<'_, str>> {
         return serde_json::from_str::<String>(json).ok().map(Cow::Owned);
     }
     Some(Cow::Borrowed(contents))
+}
+
+/// Whether two texts of one serializer are the same, apart from the order of a hash map or set.
+pub(super) fn is_same(a: &str, b: &str) -> bool {
+    let hasher = RandomState::new();
+    a == b || (a.len() == b.len() && hash(a, &hasher, 0) == hash(b, &hasher, 0))
+}
+
+fn hash(json: &str, hasher: &RandomState, depth: usize) -> u64 {
+    let parts: Vec<_> = match (members(json), elements(json)) {
+        _ if depth > MAX_DEPTH => return hasher.hash_one(json),
+        (Some(members), _) => members.iter().map(|it| (it.key, it.value)).collect(),
+        (_, Some(elements)) => elements.into_iter().map(|it| ("", it)).collect(),
+        _ => return hasher.hash_one(json),
+    };
+    let hash_part = |(key, value)| hasher.hash_one((key, hash(value, hasher, depth + 1)));
+    parts.into_iter().map(hash_part).fold(0, u64::wrapping_add)
 }
 
 /// Returns where `part` is in `whole`, of which it must be a slice.

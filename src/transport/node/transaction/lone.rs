@@ -6,7 +6,7 @@ use super::replies::{Commit, interpret_commit, interpret_rejection};
 use crate::error::{Delivery, ErrorKind};
 use crate::transport::command::Watched;
 use crate::transport::connection::Connection;
-use crate::transport::error_reply::ErrorReply;
+use crate::transport::error_reply::ErrorReply::{self, NoScript, Unrecognized, WrongType};
 use crate::transport::node::lookup;
 use crate::transport::node::routing::Addressing;
 use crate::transport::{Budget, Failure};
@@ -28,11 +28,13 @@ pub(super) fn read(
 /// Whether a write may succeed by itself, after this `result` of its transaction.
 ///
 /// Before Redis 7.4, a full server queues no command at all, not even one that would free memory.
+/// A script needs its `MULTI` regardless, because it could make a rejection up.
 pub(super) fn may_succeed<T>(transaction: &dyn Watched, result: &Result<T, Failure>) -> bool {
     let is_full = |failure: &Failure| {
         failure.error.kind() == ErrorKind::OutOfMemory && failure.delivery == Delivery::NotApplied
     };
-    !transaction.is_conditional() && transaction.is_single() && result.as_ref().is_err_and(is_full)
+    let is_lone = !transaction.is_conditional() && transaction.is_single();
+    result.as_ref().is_err_and(is_full) && is_lone && !transaction.may_stop_halfway()
 }
 
 /// Appends the command, behind those that load its script.
@@ -60,14 +62,7 @@ pub(super) fn interpret(
     }
     if let Some(Value::ServerError(error)) = replies.last() {
         let error = error.clone().into();
-        let is_rejection = match ErrorReply::of(&error) {
-            // A script gets this at its first write, or not at all.
-            ErrorReply::OutOfMemory => true,
-            ErrorReply::WrongType | ErrorReply::NoScript | ErrorReply::Unrecognized => false,
-            // A script that has written could have made any other error up.
-            _ => transaction.is_read(),
-        };
-        if is_rejection {
+        if !matches!(ErrorReply::of(&error), NoScript | Unrecognized | WrongType) {
             return Err(interpret_rejection(connection, transaction, error));
         }
     }

@@ -34,6 +34,16 @@ pub(super) fn interpret_commit(
             let error = Error::unsupported_proxy(&connection.address(), problem);
             Err(Failure::maybe_applied(error))
         }
+        Some(Value::Array(ref results))
+            if transaction.is_all_or_nothing()
+                && let Some(Value::ServerError(error)) = results.first() =>
+        {
+            Err(rejection(
+                connection,
+                transaction.keys(),
+                error.clone().into(),
+            ))
+        }
         // A replica rejects a plain write as it is queued, but a script only once that writes.
         // The script could have made that error up, so it does not prove that nothing was written.
         Some(Value::Array(results)) if let Some(error) = results.iter().find_map(replica_error) => {
