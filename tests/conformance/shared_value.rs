@@ -5,6 +5,7 @@ mod other_writers;
 mod sets;
 mod store;
 mod turns;
+mod unknown_data;
 mod versions;
 
 use std::collections::BTreeMap;

@@ -12,8 +12,6 @@ mod pairs;
 mod probe;
 mod review;
 mod sample;
-#[cfg(test)]
-mod tests;
 mod text;
 
 use std::mem;

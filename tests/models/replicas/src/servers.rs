@@ -332,7 +332,7 @@ impl Servers {
         let replicas = (0..SERVERS).filter(is_replica).filter(is_announced);
         let addresses: Vec<_> = replicas.map(|index| address("host", index)).collect();
         let is_led = has_leader && self.plan.topology == Topology::Sentinel;
-        (!self.are_sentinels_dead).then(|| Announcement {
+        (!self.are_sentinels_dead).then_some(Announcement {
             count: addresses.len() as u32,
             addresses: Some(addresses),
             is_complete: true,

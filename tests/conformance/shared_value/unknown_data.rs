@@ -1,14 +1,14 @@
 //! A newer program stores a value, and an older one updates it.
 //!
-//! `LEASEHOLD_SEEDS=100000` runs more seeds.
+//! `LEASEHOLD_SEEDS=5000` runs more seeds.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::env;
 
 use fastrand::Rng;
-use serde::{Deserialize, Deserializer};
-use serde_json::Value;
+use serde::Deserializer;
+use serde::de::DeserializeOwned;
 
 use super::*;
 
@@ -227,28 +227,35 @@ struct Root {
     flattened: Flattened,
 }
 
-fn update<T>(stored: &str, change: impl FnOnce(&mut T)) -> Result<String>
+fn setup() -> (Server, Client) {
+    let server = Server::start().unwrap();
+    let client = client_with_long_timeouts(Client::builder().url(server.url()));
+    (server, client)
+}
+
+/// Returns what an update makes of the `stored` JSON. It may fail only before its closure.
+fn update<T>(client: &Client, stored: &str, change: impl FnOnce(&mut T)) -> Result<String>
 where
     T: Serialize + DeserializeOwned + Default,
 {
-    let (mut value, draft) = Draft::open(Some(stored.as_bytes()))?;
-    change(&mut value);
-    let json = draft.finish(value).expect("only the opening may fail");
-    Ok(String::from_utf8(json.unwrap()).unwrap())
+    let () = client.query(redis::pipe().set(NAME, stored))?;
+    let mut has_run = false;
+    let result = client.shared_value(NAME).update(|value| {
+        has_run = true;
+        change(value);
+    });
+    assert_eq!(has_run, result.is_ok(), "{result:?}");
+    let (after,) = client.query(redis::pipe().get(NAME))?;
+    result.map(|()| after)
 }
 
-/// Returns the outer members of `json`, other than those that the type may rewrite on purpose.
-fn plain_members(json: &str) -> Vec<(&str, &str)> {
-    let rewritten = ["former", "retired", "settings", "flags", "derived"];
-    let members = text::members(json).unwrap().into_iter();
-    let members = members.map(|member| (member.key, member.value));
-    let is_rewritten = |text: &str| rewritten.iter().any(|name| text.contains(name));
-    members
-        .filter(|(key, value)| !is_rewritten(key) && !is_rewritten(value))
-        .collect()
+/// Whether the type may rewrite this outer `field` on purpose.
+fn is_rewritten(field: &str) -> bool {
+    let names = ["former", "retired", "settings", "flags", "derived"];
+    names.iter().any(|name| field.contains(name))
 }
 
-fn check_seed(seed: u64) -> bool {
+fn check_seed(client: &Client, seed: u64) -> bool {
     let mut writer = Writer {
         rng: Rng::with_seed(seed),
         nested: 0,
@@ -264,18 +271,26 @@ fn check_seed(seed: u64) -> bool {
     writer.rng.shuffle(&mut fields);
     let stored = format!("{{{}}}", fields.join(", "));
 
-    let result = update(&stored, |root: &mut Root| root.flattened.visits += 1);
+    let result = update(client, &stored, |root: &mut Root| {
+        root.flattened.visits += 1
+    });
     assert_eq!(
         result.is_err(),
         writer.nested > 0,
         "seed {seed}: {stored}\n{result:?}"
     );
     let Ok(after) = result else { return false };
-    let mut survivors = text::members(&after).unwrap().into_iter();
-    for (key, value) in plain_members(&stored) {
-        let value = if key == r#""visits""# { "2" } else { value };
-        let survives = survivors.any(|it| (it.key, it.value) == (key, value));
-        assert!(survives, "seed {seed}: {key} of {stored}\n{after}");
+    let mut rest = &*after;
+    for field in fields.iter().filter(|field| !is_rewritten(field)) {
+        let expected = if field == r#""visits":1"# {
+            r#""visits":2"#
+        } else {
+            field
+        };
+        let Some((_, later)) = rest.split_once(expected) else {
+            panic!("seed {seed}: {field} of {stored}\n{after}");
+        };
+        rest = later;
     }
     for dropped in ["retired", "settings", "stale"] {
         assert!(!after.contains(dropped), "seed {seed}: {stored}\n{after}");
@@ -285,8 +300,9 @@ fn check_seed(seed: u64) -> bool {
 
 #[test]
 fn untouched_bytes_survive_in_their_order_or_the_update_is_refused() {
-    let seeds = env::var("LEASEHOLD_SEEDS").map_or(40, |text| text.parse().unwrap());
-    let written = (0..seeds).filter(|&seed| check_seed(seed)).count() as u64;
+    let (_server, client) = &setup();
+    let seeds = env::var("LEASEHOLD_SEEDS").map_or(20, |text| text.parse().unwrap());
+    let written = (0..seeds).filter(|&seed| check_seed(client, seed)).count() as u64;
     assert!(seeds / 5 < written && written < seeds * 4 / 5, "{written}");
 }
 
@@ -314,20 +330,24 @@ fn entries(count: u32, last: &str) -> String {
 type Entries = Counted<BTreeMap<String, Internal>>;
 
 #[test]
+#[ignore = "long level"]
 fn number_of_probes_does_not_grow_with_the_value() {
+    let (_server, client) = &setup();
     let parses = |count| {
         PARSES.set(0);
         let stored = entries(count, r#"{"type":"Unit"}"#);
-        update(&stored, |it: &mut Entries| drop(it.0.pop_last())).unwrap();
+        update(client, &stored, |it: &mut Entries| drop(it.0.pop_last())).unwrap();
         PARSES.get()
     };
     assert_eq!(parses(300), parses(900));
 }
 
 #[test]
+#[ignore = "long level"]
 fn one_unknown_field_is_found_among_many_known_ones_of_the_same_name() {
+    let (_server, client) = &setup();
     let stored = entries(300, r#"{"type":"Short","n":1,"NEW_or_retired":1}"#);
-    let error = update(&stored, |_: &mut Entries| {}).unwrap_err();
+    let error = update(client, &stored, |_: &mut Entries| {}).unwrap_err();
     assert!(error.message().contains("NEW_or_retired"), "{error}");
 }
 
@@ -351,12 +371,16 @@ fn unknown_variant_is_found_as_a_key_and_beside_a_random_default() {
         fastrand::u128(..)
     }
 
+    let (_server, client) = &setup();
     let balances = r#"{"Euro":1,"NEW":2}"#;
-    assert!(update(balances, |_: &mut BTreeMap<Currency, u8>| {}).is_err());
-    assert!(update(r#"[{"currency":"NEW"}]"#, |_: &mut Vec<Payment>| {}).is_err());
+    assert!(update(client, balances, |_: &mut BTreeMap<Currency, u8>| {}).is_err());
+    assert!(update(client, r#"[{"currency":"NEW"}]"#, |_: &mut Vec<Payment>| {}).is_err());
     assert!(
-        update(r#"[{"currency":"Euro"}]"#, |it: &mut Vec<Payment>| it
-            .clear())
+        update(
+            client,
+            r#"[{"currency":"Euro"}]"#,
+            |it: &mut Vec<Payment>| it.clear()
+        )
         .is_ok()
     );
 }
@@ -373,7 +397,10 @@ fn outer_variant_stays_although_its_stand_in_is_not_written() {
         *currency == Currency::Unknown
     }
 
-    let after = update(r#"{"n":1,"currency":"NEW"}"#, |it: &mut Account| it.n += 1);
+    let (_server, client) = &setup();
+    let after = update(client, r#"{"n":1,"currency":"NEW"}"#, |it: &mut Account| {
+        it.n += 1
+    });
     assert_eq!(after.unwrap(), r#"{"n":2,"currency":"NEW"}"#);
 }
 
@@ -401,9 +428,12 @@ fn old_bytes_do_not_change_the_meaning_of_the_new_ones() {
             }
         }
     }
-    let after = update(r#"{"NEW":0,"version":1,"balance":5}"#, |it: &mut Cents| {
-        it.0 -= 100
-    });
+    let (_server, client) = &setup();
+    let after = update(
+        client,
+        r#"{"NEW":0,"version":1,"balance":5}"#,
+        |it: &mut Cents| it.0 -= 100,
+    );
     assert_eq!(after.unwrap(), r#"{"NEW":0,"version":2,"balance":400}"#);
 
     #[derive(Default, Deserialize, Serialize)]
@@ -423,7 +453,7 @@ fn old_bytes_do_not_change_the_meaning_of_the_new_ones() {
     }
     let fail = |it: &mut Payment| *it = Payment::Failed { error: 7 };
     assert_eq!(
-        update(r#"{"receipt":1,"amount":5}"#, fail).unwrap(),
+        update(client, r#"{"receipt":1,"amount":5}"#, fail).unwrap(),
         r#"{"error":7}"#
     );
 }
@@ -439,8 +469,13 @@ fn default_that_is_a_time_is_stored_with_the_next_change() {
         "2027-01-09".into()
     }
 
+    let (_server, client) = &setup();
     let add = |it: &mut BTreeMap<u8, Option<Visitor>>| drop(it.insert(2, None));
-    assert!(update(r#"{"1":{}}"#, add).unwrap().contains(&today()));
+    assert!(
+        update(client, r#"{"1":{}}"#, add)
+            .unwrap()
+            .contains(&today())
+    );
 }
 
 #[test]
@@ -458,10 +493,18 @@ fn elements_of_a_set_are_reviewed_in_any_order() {
             note: u8,
         },
     }
+    let (_server, client) = &setup();
     let clear = |it: &mut BTreeSet<Item>| it.clear();
     let noted = r#"{"note":5,"type":"Noted","id":2,"currency":"Euro"}"#;
     let plain = r#""type": "Plain", "id": 1, "currency": "Unknown""#;
-    assert!(update(&format!("[{noted},{{{plain}}}]"), clear).is_ok());
-    assert!(update(&format!(r#"[{noted},{{{plain},"note":7}}]"#), clear).is_err());
-    assert!(update(r#"["Unknown","NEW"]"#, |_: &mut BTreeSet<Currency>| {}).is_err());
+    assert!(update(client, &format!("[{noted},{{{plain}}}]"), clear).is_ok());
+    assert!(update(client, &format!(r#"[{noted},{{{plain},"note":7}}]"#), clear).is_err());
+    assert!(
+        update(
+            client,
+            r#"["Unknown","NEW"]"#,
+            |_: &mut BTreeSet<Currency>| {}
+        )
+        .is_err()
+    );
 }
