@@ -245,8 +245,11 @@ impl<T: FromRedisValue> FromRedisValue for AcquireReply<T> {
                 value: match next() {
                     Value::Int(pttl) => Some(StoredValue {
                         pttl,
-                        read_at_ms: from_redis_value(next())?,
                         data: from_redis_value::<Option<Vec<u8>>>(next())?.map(Arc::new),
+                        // The time comes only with an expiry. A turn needs one too, if a store adds
+                        // an expiry, and the token is the time of the grant in microseconds.
+                        read_at_ms: from_redis_value::<Option<u64>>(next())?
+                            .unwrap_or(token.unsigned_abs() / 1000),
                     }),
                     _ => None,
                 },

@@ -162,7 +162,9 @@ impl Review<'_> {
             return Ok(Role::Written);
         }
         let place = self.sampler.place();
-        self.sampler.enter_member(depth, &member.name);
+        if !written.is_map {
+            self.sampler.enter_member(depth, &member.name);
+        }
         let mut role = Role::Written;
         if counterpart.is_none() {
             role = self.role_of_unwritten(member, written, depth)?;
