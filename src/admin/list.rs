@@ -11,7 +11,7 @@ use crate::backend::{Backend, TopologyKind};
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{Inspect, Keys, LockKind, Question, Snapshot};
 use crate::raw::{ClientHandle, RawLock};
-use crate::transport::{Node, Pipeline};
+use crate::transport::{Bundle, Node};
 
 /// The keys per `SCAN`. A step of this size keeps the server busy for a few milliseconds.
 const SCAN_COUNT: &str = "5000";
@@ -25,13 +25,13 @@ pub(crate) fn list(client: &ClientHandle, pattern: &str) -> Result<Vec<LockInfo>
     if backend.is_redlock() {
         found.retain(|(_, kind, _)| matches!(kind, LockKind::Mutex | LockKind::MutexSet));
     }
-    let snapshots = pipeline(backend, &found, |found, budget, pipeline| {
+    let snapshots = pipeline(backend, &found, |found, budget, bundle| {
         match keys_of(client, found) {
             Ok(keys) => {
                 let inspect = Inspect::new(keys, Question::All);
-                backend.store.begin_inspect(inspect, budget, pipeline)
+                backend.store.begin_inspect(inspect, budget, bundle)
             }
-            Err(error) => Pipeline::failed(error),
+            Err(error) => Bundle::failed(error),
         }
     });
     let mut locks = Vec::new();

@@ -18,7 +18,7 @@ use crate::backend::Backend;
 use crate::error::{Error, ErrorKind, Result};
 use crate::protocol::{self, GetHistory, Inspect, Question, StoredHistory};
 use crate::raw::{ClientInner, RawLock};
-use crate::transport::{Budget, Cause, Failure, Node, PendingReply, Pipeline};
+use crate::transport::{Budget, Bundle, Cause, Failure, Node, PendingReply};
 
 /// How many requests [`pipeline`] sends before it reads their replies.
 pub(crate) const PIPELINE_DEPTH: usize = 128;
@@ -55,11 +55,11 @@ pub(crate) fn stored_history(lock: &RawLock) -> Result<StoredHistory> {
 pub(crate) fn pipeline<'a, T, R>(
     backend: &'a Backend,
     items: &'a [T],
-    begin: impl Fn(&'a T, Budget, &mut Pipeline) -> PendingReply<'a, R>,
+    begin: impl Fn(&'a T, Budget, &mut Bundle) -> PendingReply<'a, R>,
 ) -> impl Iterator<Item = Result<R, Failure>> {
     items.chunks(PIPELINE_DEPTH).flat_map(move |batch| {
         let budget = backend.budget();
-        let replies = Pipeline::begin_all(batch, |item, pipeline| begin(item, budget, pipeline));
+        let replies = Bundle::begin_all(batch, |item, bundle| begin(item, budget, bundle));
         replies
             .into_iter()
             .map(move |reply| reply(budget.restarted()))

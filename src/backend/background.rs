@@ -31,7 +31,7 @@ use super::follow_up::{FollowUp, Hazard, Origin, follow_up};
 use super::unsettled::Unsettled;
 use crate::protocol::{Cleanup, Keys, Ownership};
 use crate::timing::{MAX_IDLE, RECOVERY_DELAY, RETRY_DELAY};
-use crate::transport::{Budget, Failure, PendingReply, Pipeline, Timeouts};
+use crate::transport::{Budget, Bundle, Failure, PendingReply, Timeouts};
 use crate::util::counter::{Counted, Counter, wait_until};
 use crate::util::worker::{Inbox, Worker};
 
@@ -45,7 +45,7 @@ const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// Further cleanups are dropped, and their leases expire.
 const MAX_PENDING: usize = 16_384;
-/// The most cleanups in one pipeline, which the server should finish within [`REQUEST_TIMEOUT`].
+/// The most cleanups in one bundle, which the server should finish within [`REQUEST_TIMEOUT`].
 const MAX_PIPELINE: usize = 256;
 
 /// Where a worker sends its commands: a whole deployment, or one Redlock node.
@@ -59,13 +59,13 @@ pub(crate) trait CleanupTarget: Send + Sync + 'static {
         &self,
         cleanup: &Cleanup,
         budget: Budget,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
     ) -> PendingReply<'_, Ownership>;
 
     /// Sends one cleanup, and waits for the result.
     fn clean_up(&self, cleanup: &Cleanup, budget: Budget) -> Result<Ownership, Failure> {
-        let mut replies = Pipeline::begin_all([cleanup], |cleanup, pipeline| {
-            self.begin_cleanup(cleanup, budget, pipeline)
+        let mut replies = Bundle::begin_all([cleanup], |cleanup, bundle| {
+            self.begin_cleanup(cleanup, budget, bundle)
         });
         replies.remove(0)(budget)
     }
@@ -240,9 +240,8 @@ impl BackgroundWorker {
         let mut depth = 1;
         'round: while !due.is_empty() {
             let budget = self.timeouts.budget_within(REQUEST_TIMEOUT);
-            let replies = Pipeline::begin_all(due.iter().take(depth), |pending, pipeline| {
-                self.target
-                    .begin_cleanup(&pending.cleanup, budget, pipeline)
+            let replies = Bundle::begin_all(due.iter().take(depth), |pending, bundle| {
+                self.target.begin_cleanup(&pending.cleanup, budget, bundle)
             });
             for reply in replies {
                 let pending = due.pop_front().expect("each reply has its cleanup");

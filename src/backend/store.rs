@@ -14,7 +14,7 @@ use crate::protocol::{
     Acquire, AcquireReply, AcquireSpec, ForceUnlock, GateState, Inspect, Keys, Ownership, Renew,
     Shorten, Snapshot,
 };
-use crate::transport::{Budget, Failure, Hold, Node, PendingReply, Pipeline};
+use crate::transport::{Budget, Bundle, Failure, Hold, Node, PendingReply};
 
 /// The kinds of deployment, as returned by [`Client::topology`](crate::Client::topology).
 ///
@@ -48,12 +48,12 @@ pub(crate) trait LockStore: CleanupTarget {
 
     fn inspect(&self, inspect: &Inspect, budget: Budget) -> Result<Snapshot, Failure>;
 
-    /// Like [`inspect`](Self::inspect), but as part of a `pipeline`.
+    /// Like [`inspect`](Self::inspect), but as part of a `bundle`.
     fn begin_inspect(
         &self,
         inspect: Inspect,
         budget: Budget,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
     ) -> PendingReply<'_, Snapshot>;
 
     /// Inspects the gate of `lock_any`, and classifies it by the time that a grant takes.
@@ -112,11 +112,11 @@ pub(crate) type AttemptResult<S> = Result<AcquireReply<<S as AcquireSpec>::Reply
 
 /// Makes the attempts of one call, and keeps what the deployment must remember between them.
 pub(crate) trait Acquirer<S: AcquireSpec> {
-    /// Sends an attempt as part of a `pipeline`. [`collect`](Self::collect) must follow.
-    fn begin(&mut self, attempt: &Attempt<S>, pipeline: &mut Pipeline);
+    /// Sends an attempt as part of a `bundle`. [`collect`](Self::collect) must follow.
+    fn begin(&mut self, attempt: &Attempt<S>, bundle: &mut Bundle);
 
     /// Sends the second round of an attempt that has been begun, if the first shows that it needs
-    /// one. Calling this for all attempts of a pipeline lets their second rounds overlap too.
+    /// one. Calling this for all attempts of a bundle lets their second rounds overlap too.
     fn advance(&mut self, _: &Attempt<S>) {}
 
     /// Finishes the attempt that has been begun. Returns `None` if it has not been applied and

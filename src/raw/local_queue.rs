@@ -7,8 +7,8 @@
 //!
 //! | Value | The thread | Ends with |
 //! |---|---|---|
-//! | [`Position`] | Waits to be promoted to the head | `into_turn`, or `leave` if it gives up |
-//! | [`Turn`] | Is the head, and is acquiring the lock | A new lease, or a drop if that fails |
+//! | [`Position`] | Waits to be promoted to the head | `into_clearance`, or `leave` if it gives up |
+//! | [`Clearance`] | Is the head, and is acquiring the lock | A new lease, or a drop if that fails |
 //! | [`QueueHead`] in a lease | Is the head, and holds the lock | `try_hand_off`, or a drop |
 //!
 //! A queue has exactly one head. A thread becomes the head as soon as its promotion is sent, even
@@ -147,8 +147,8 @@ pub(super) struct Outage {
     pub(super) failure: Failure,
 }
 
-/// A thread's turn to acquire the lock.
-pub(super) struct Turn {
+/// A thread's permission to ask the server for the lock.
+pub(super) struct Clearance {
     /// `None` if the thread bypasses the local queue.
     pub(super) head: Option<QueueHead>,
     /// The lock, if the previous thread handed it off.
@@ -157,7 +157,7 @@ pub(super) struct Turn {
 
 /// A thread's place behind the head of a queue.
 ///
-/// It must end with `into_turn` or `leave`. If it were just dropped, its entry would still be
+/// It must end with `into_clearance` or `leave`. If it were just dropped, its entry would still be
 /// promoted, and the queue would be stuck behind a head that does not exist.
 #[must_use]
 pub(super) struct Position {
@@ -179,15 +179,15 @@ pub(crate) struct QueueHead {
 
 impl LocalQueues {
     /// Becomes the head if the queue is empty.
-    pub(super) fn try_enter(self: &Arc<Self>, key: &Arc<str>) -> Option<Turn> {
+    pub(super) fn try_enter(self: &Arc<Self>, key: &Arc<str>) -> Option<Clearance> {
         let mut queues = self.0.lock();
         if queues.contains_key(key) {
             return None;
         }
         queues.insert(key.clone(), Queue::default());
-        Some(Turn {
+        Some(Clearance {
             head: Some(self.head(key)),
-            ..Turn::unqueued()
+            ..Clearance::unqueued()
         })
     }
 
@@ -266,15 +266,15 @@ impl Position {
     }
 
     /// Takes the head position, given the message from `promoted`.
-    pub(super) fn into_turn(self, handoff: Option<Acquisition>) -> Turn {
-        Turn {
+    pub(super) fn into_clearance(self, handoff: Option<Acquisition>) -> Clearance {
+        Clearance {
             head: Some(self.queues.head(&self.key)),
             handoff,
         }
     }
 
     /// Leaves the queue. Returns the turn if the lock itself was handed off in the meantime.
-    pub(super) fn leave(self) -> Option<Turn> {
+    pub(super) fn leave(self) -> Option<Clearance> {
         if let Some(queue) = self.queues.0.lock().get_mut(&self.key) {
             queue
                 .waiters
@@ -291,18 +291,18 @@ impl Position {
         let Ok(handoff) = self.promoted.try_recv() else {
             return None;
         };
-        let turn = self.into_turn(handoff);
-        if turn.handoff.is_none() {
+        let clearance = self.into_clearance(handoff);
+        if clearance.handoff.is_none() {
             // This promotes the next thread.
-            drop(turn);
+            drop(clearance);
             return None;
         }
-        Some(turn)
+        Some(clearance)
     }
 }
 
-impl Turn {
-    /// Creates a turn for a thread that bypasses the local queue.
+impl Clearance {
+    /// Creates the clearance of a thread that bypasses the local queue.
     pub(super) fn unqueued() -> Self {
         Self {
             head: None,
@@ -396,7 +396,7 @@ mod tests {
     use crate::options::LeasePolicy;
 
     /// Returns the head of a new queue, and the threads behind it, oldest first.
-    fn fill<const N: usize>(queues: &Arc<LocalQueues>) -> (Turn, [Position; N]) {
+    fn fill<const N: usize>(queues: &Arc<LocalQueues>) -> (Clearance, [Position; N]) {
         let options = LeaseOptions {
             lease: LeasePolicy::Fixed(Duration::from_secs(1)),
             hold_at_least: None,

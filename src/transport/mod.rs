@@ -8,7 +8,7 @@
 //! | Request | Described by | Sent with |
 //! |---|---|---|
 //! | A script | A [`Command`]: its [`Invocation`], its [`KeyGroup`], and a [`Policy`] for its delivery | [`Primaries::execute`], or [`Node::submit`] for one node of a quorum |
-//! | Several, in one round trip | The same | [`Primaries::begin`], with a [`Pipeline`]. Calling a [`PendingReply`] waits for its result |
+//! | Several, in one round trip | The same | [`Primaries::begin`], with a [`Bundle`]. Calling a [`PendingReply`] waits for its result |
 //! | A script that waits on the server | The same | A [`BlockingConnection`] |
 //! | A transaction | A [`Watched`] | [`Primaries::transact`], which returns a [`Commit`] |
 //! | A subscription | A [`Subscriber`] | [`Node::listen`] |
@@ -60,7 +60,7 @@ pub use connection::{ConnectionManager, Credentials, ManagedConnection};
 pub(crate) use failure::{Cause, Failure};
 pub(crate) use invocation::Invocation;
 pub(crate) use node::{
-    BlockingConnection, Commit, Hold, Node, Outlook, PendingReply, Pipeline, ReplicaTiming,
+    BlockingConnection, Bundle, Commit, Hold, Node, Outlook, PendingReply, ReplicaTiming,
     RoundTrips, Subscriber,
 };
 pub(crate) use primary::{Primaries, Progress};

@@ -5,11 +5,11 @@ use std::mem;
 use crate::backend::store::{Acquirer, Attempt, AttemptResult};
 use crate::error::Delivery;
 use crate::protocol::{AcquireReply, AcquireSpec, Keys};
-use crate::transport::{BlockingConnection, Budget, Hold, Pipeline, Primaries, Progress};
+use crate::transport::{BlockingConnection, Budget, Bundle, Hold, Primaries, Progress};
 
 pub(crate) struct PrimaryAcquirer<'a, S: AcquireSpec> {
     primaries: &'a Primaries,
-    /// How far a pipeline has taken the next attempt.
+    /// How far a bundle has taken the next attempt.
     progress: Progress<'a, AcquireReply<S::Reply>>,
     /// Set if the next attempt is a blocked claim.
     blocking: Option<Box<BlockingConnection>>,
@@ -26,10 +26,10 @@ impl<'a, S: AcquireSpec> PrimaryAcquirer<'a, S> {
 }
 
 impl<S: AcquireSpec> Acquirer<S> for PrimaryAcquirer<'_, S> {
-    fn begin(&mut self, attempt: &Attempt<S>, pipeline: &mut Pipeline) {
+    fn begin(&mut self, attempt: &Attempt<S>, bundle: &mut Bundle) {
         self.progress = self
             .primaries
-            .start(attempt.acquire, attempt.budget, pipeline);
+            .start(attempt.acquire, attempt.budget, bundle);
     }
 
     fn collect(&mut self, attempt: &Attempt<S>, hold: &dyn Hold) -> Option<AttemptResult<S>> {

@@ -19,7 +19,7 @@ use crate::protocol::{
     Cleanup, ForceUnlock, GateState, Inspect, Keys, Ownership, Release, Renew, Shorten, Snapshot,
 };
 use crate::transport::{
-    Budget, Cause, Failure, Hold, Node, PendingReply, Pipeline, Primaries, Progress,
+    Budget, Bundle, Cause, Failure, Hold, Node, PendingReply, Primaries, Progress,
 };
 
 pub(crate) struct PrimaryStore {
@@ -109,9 +109,9 @@ impl LockStore for PrimaryStore {
         &self,
         inspect: Inspect,
         budget: Budget,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
     ) -> PendingReply<'_, Snapshot> {
-        self.primaries.begin(inspect, budget, pipeline)
+        self.primaries.begin(inspect, budget, bundle)
     }
 
     fn gate_state(&self, inspect: &Inspect, budget: Budget) -> Result<GateState, Failure> {
@@ -166,15 +166,15 @@ impl CleanupTarget for PrimaryStore {
         &self,
         cleanup: &Cleanup,
         budget: Budget,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
     ) -> PendingReply<'_, Ownership> {
         match cleanup.clone() {
             Cleanup::Release(release) => {
-                let progress = self.primaries.start(&release, budget, pipeline);
+                let progress = self.primaries.start(&release, budget, bundle);
                 Box::new(move |budget| self.release(&release, progress, budget))
             }
             Cleanup::Rollback(rollback) => {
-                let progress = self.primaries.start(&rollback, budget, pipeline);
+                let progress = self.primaries.start(&rollback, budget, bundle);
                 Box::new(move |budget| {
                     let repetition = || Cleanup::Rollback(rollback.clone());
                     let hold = self.unsettled.tracker(repetition, budget);

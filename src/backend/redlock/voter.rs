@@ -37,7 +37,7 @@ use crate::protocol::{
 };
 use crate::timing::RECOVERY_DELAY;
 use crate::transport::{
-    BlockingConnection, Budget, Cause, Command, Failure, Node, PendingReply, Pipeline, Timeouts,
+    BlockingConnection, Budget, Bundle, Cause, Command, Failure, Node, PendingReply, Timeouts,
 };
 use crate::util::counter::{Counted, Counter};
 use crate::util::worker::Worker;
@@ -625,9 +625,9 @@ impl CleanupTarget for Node {
         &self,
         cleanup: &Cleanup,
         budget: Budget,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
     ) -> PendingReply<'_, Ownership> {
-        self.begin(RemoveVote(cleanup.clone()), budget, pipeline)
+        self.begin(RemoveVote(cleanup.clone()), budget, bundle)
     }
 
     /// Even if a cleanup has removed a vote, another attempt may still be on its way, as described

@@ -10,7 +10,7 @@ use crate::protocol::{
     AttemptOutcome, CompletionTimes, CounterKeys, Demand, GetCompletionTimes, GetHistory,
     GetLockTtl, Keys, LastFailure, MAX_SKEW, Portion, StoredHistory, Take,
 };
-use crate::transport::{Budget, Command, PendingReply, Pipeline, Primaries};
+use crate::transport::{Budget, Bundle, Command, PendingReply, Primaries};
 use crate::wait::{CancellationToken, Wait};
 
 /// How many items a host reads at once. Colliding on so few costs less than sharing them.
@@ -190,8 +190,8 @@ impl<'a> Reader<'a> {
         indexes: &[usize],
         budget: Budget,
     ) -> Result<Vec<(CompletionTimes, Duration)>> {
-        let mut pipeline = Pipeline::new(indexes.len() + 1);
-        let replies = self.begin_all(indexes, budget, &mut pipeline, GetCompletionTimes);
+        let mut bundle = Bundle::new(indexes.len() + 1);
+        let replies = self.begin_all(indexes, budget, &mut bundle, GetCompletionTimes);
         // One item of each node is also read in full. That reply includes `TIME`, and unlike a
         // plain `TIME`, it has a key by which a proxy can route it.
         let mut nodes = Vec::new();
@@ -207,10 +207,10 @@ impl<'a> Reader<'a> {
                 clock_items.push(index);
             }
         }
-        let clocks = self.begin_all(&clock_items, budget, &mut pipeline, |keys| GetHistory {
+        let clocks = self.begin_all(&clock_items, budget, &mut bundle, |keys| GetHistory {
             keys,
         });
-        drop(pipeline);
+        drop(bundle);
 
         let replies = self.receive_all(indexes, budget, replies)?;
         let clocks = self.receive_all(&clock_items, budget, clocks)?;
@@ -224,7 +224,7 @@ impl<'a> Reader<'a> {
         budget: Budget,
         command: impl Fn(Arc<Keys>) -> C,
     ) -> Result<Vec<C::Reply>> {
-        let replies = self.begin_all(indexes, budget, &mut Pipeline::new(indexes.len()), command);
+        let replies = self.begin_all(indexes, budget, &mut Bundle::new(indexes.len()), command);
         self.receive_all(indexes, budget, replies)
     }
 
@@ -232,14 +232,14 @@ impl<'a> Reader<'a> {
         &self,
         indexes: &[usize],
         budget: Budget,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
         command: impl Fn(Arc<Keys>) -> C,
     ) -> Vec<PendingReply<'a, C::Reply>> {
         let commands = indexes
             .iter()
             .map(|&index| command(self.keys[index].clone()));
         commands
-            .map(|command| self.primaries.begin(command, budget, pipeline))
+            .map(|command| self.primaries.begin(command, budget, bundle))
             .collect()
     }
 

@@ -27,7 +27,7 @@ use super::RawLock;
 use super::call::Call;
 use super::deadline::{before_rollbacks, hurried};
 use super::last_seen::Obstacle;
-use super::waiter::{Leftover, Rollbacks, Waiter, wait_for_turn};
+use super::waiter::{Leftover, Rollbacks, Waiter, wait_for_clearance};
 use crate::backend::{Hazard, TopologyKind};
 use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::protocol::{AcquireSpec, Inspect, Question};
@@ -35,10 +35,10 @@ use crate::raw::client::ClientInner;
 use crate::raw::guard::RawGuard;
 use crate::raw::guard::release::{PendingRelease, send_all};
 use crate::raw::lease::Lease;
-use crate::raw::local_queue::{QueueHead, Turn};
+use crate::raw::local_queue::{Clearance, QueueHead};
 use crate::raw::request::{AcquireRequest, Acquisition, Admission, Queueing};
 use crate::timing::RETRY_DELAY;
-use crate::transport::{Failure, Pipeline};
+use crate::transport::{Bundle, Failure};
 use crate::util::signal::Signal;
 use crate::util::slot::slot_of;
 use crate::wait::Wait;
@@ -88,23 +88,24 @@ impl RawMultiGuard {
                 };
                 let mut round = Round::new(call);
                 let is_queued = queueing == Queueing::Local && held + next.len() == locks.len();
-                let result = take_turn(next, is_queued, call).and_then(|(next, mut turn)| {
-                    if let Some(acquisition) = turn.handoff.take() {
-                        return all.add(acquisition, turn.head, &requests, call);
-                    }
-                    // After a wait, even a single mutex goes through the multiplexer, which the
-                    // polls have kept busy. A pooled connection has been idle, and may need a `PING`.
-                    let pipeline = if waits && held > 0 {
-                        Pipeline::eager()
-                    } else {
-                        Pipeline::new(next.len())
-                    };
-                    round.begin(next, (held..).map(&spec), turn, pipeline);
-                    round.try_for_each(|result| {
-                        let (acquisition, head) = result?;
-                        all.add(acquisition, head, &requests, call)
-                    })
-                });
+                let result =
+                    take_clearance(next, is_queued, call).and_then(|(next, mut clearance)| {
+                        if let Some(acquisition) = clearance.handoff.take() {
+                            return all.add(acquisition, clearance.head, &requests, call);
+                        }
+                        // After a wait, even a single mutex goes through the multiplexer, which the
+                        // polls have kept busy. A pooled connection has been idle, and may need a `PING`.
+                        let bundle = if waits && held > 0 {
+                            Bundle::eager()
+                        } else {
+                            Bundle::new(next.len())
+                        };
+                        round.begin(next, (held..).map(&spec), clearance, bundle);
+                        round.try_for_each(|result| {
+                            let (acquisition, head) = result?;
+                            all.add(acquisition, head, &requests, call)
+                        })
+                    });
                 // The loss of an earlier lock cancels the wait. The caller needs to hear of the
                 // loss, rather than of a cancellation that it never asked for. A plain `check` would
                 // wait for an exit, which in turn waits for this call.
@@ -208,19 +209,23 @@ impl Drop for RawMultiGuard {
 /// Returns the mutexes of the next round, and the turn at the last of them.
 ///
 /// If the last of `next` `is_queued` and its local queue is in use, it is left to a later round,
-/// unless it is the only one. Likewise, a round that has to wait for an earlier one drops the turn.
-fn take_turn<'a>(
+/// unless it is the only one. Likewise, a round that has to wait for an earlier one drops it.
+fn take_clearance<'a>(
     next: &'a [AcquireRequest],
     is_queued: bool,
     call: &Call,
-) -> Result<(&'a [AcquireRequest], Turn)> {
+) -> Result<(&'a [AcquireRequest], Clearance)> {
     match next {
-        [last] if is_queued => Ok((next, wait_for_turn(last, call)?)),
+        [last] if is_queued => Ok((next, wait_for_clearance(last, call)?)),
         [earlier @ .., last] if is_queued => {
-            let turn = call.client.local_queues.try_enter(&last.keys.lock);
-            Ok(turn.map_or((earlier, Turn::unqueued()), |turn| (next, turn)))
+            let clearance = call.client.local_queues.try_enter(&last.keys.lock);
+            Ok(
+                clearance.map_or((earlier, Clearance::unqueued()), |clearance| {
+                    (next, clearance)
+                }),
+            )
         }
-        _ => Ok((next, Turn::unqueued())),
+        _ => Ok((next, Clearance::unqueued())),
     }
 }
 
@@ -273,23 +278,23 @@ impl<'a, S: AcquireSpec> Round<'a, S> {
         }
     }
 
-    /// `turn` is that of the last of `requests`.
+    /// `clearance` is that of the last of `requests`.
     fn begin(
         &mut self,
         requests: &'a [AcquireRequest],
         specs: impl Iterator<Item = S>,
-        turn: Turn,
-        mut pipeline: Pipeline,
+        clearance: Clearance,
+        mut bundle: Bundle,
     ) {
-        let unqueued = iter::repeat_with(Turn::unqueued).take(requests.len() - 1);
-        let turns = unqueued.chain([turn]);
-        for ((request, spec), turn) in requests.iter().zip(specs).zip(turns) {
-            let mut waiter = Waiter::new(request, spec, self.call, turn);
-            waiter.begin(&mut pipeline);
+        let unqueued = iter::repeat_with(Clearance::unqueued).take(requests.len() - 1);
+        let clearances = unqueued.chain([clearance]);
+        for ((request, spec), clearance) in requests.iter().zip(specs).zip(clearances) {
+            let mut waiter = Waiter::new(request, spec, self.call, clearance);
+            waiter.begin(&mut bundle);
             self.waiters.push_back(waiter);
         }
         // This sends the attempts.
-        drop(pipeline);
+        drop(bundle);
         self.waiters.iter_mut().for_each(Waiter::advance);
         self.cutoff = self.call.cutoff();
     }
@@ -307,8 +312,8 @@ impl<'a, S: AcquireSpec> Round<'a, S> {
 
     fn begin_rollbacks(&mut self, leftovers: Vec<Leftover>, cutoff: Option<Instant>) {
         if !leftovers.is_empty() {
-            let pipeline = Pipeline::eager();
-            let rollbacks = Rollbacks::begin(self.call, leftovers, cutoff, pipeline);
+            let bundle = Bundle::eager();
+            let rollbacks = Rollbacks::begin(self.call, leftovers, cutoff, bundle);
             self.rollbacks.push(rollbacks);
         }
     }
@@ -339,7 +344,7 @@ impl<S: AcquireSpec<Done = !>> Iterator for Round<'_, S> {
         if result.is_err() {
             self.failed = waiter.leftover();
         }
-        Some(result.map(|Admission::Granted(acquisition)| (acquisition, waiter.turn.head)))
+        Some(result.map(|Admission::Granted(acquisition)| (acquisition, waiter.clearance.head)))
     }
 }
 
@@ -372,10 +377,10 @@ fn recheck(leases: &[Lease], call: &Call) -> Result<()> {
         |_| RETRY_DELAY,
         || {
             let budget = backend.budget().capped_at(before_rollbacks(call.cutoff()));
-            let replies = Pipeline::begin_all(leases, |lease, pipeline| {
+            let replies = Bundle::begin_all(leases, |lease, bundle| {
                 let inspect =
                     Inspect::new(lease.keys().clone(), Question::Lease(lease.state.owner()));
-                backend.store.begin_inspect(inspect, budget, pipeline)
+                backend.store.begin_inspect(inspect, budget, bundle)
             });
             for (lease, reply) in leases.iter().zip(replies) {
                 let owner = Some(lease.state.owner());

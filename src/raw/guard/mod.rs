@@ -20,7 +20,7 @@ use std::{fmt, mem, thread};
 use self::release::{Departure, PendingRelease, interpret, release_command, send_in_turn};
 use super::client::ClientHandle;
 use super::deadlock;
-use super::lease::{HeldLease, Lease, LeaseState, Registrations, Watchdog, WatchdogSlot};
+use super::lease::{Lease, LeaseKeeper, LeaseState, Registrations, Watchdog, WatchdogSlot};
 use super::local_queue::QueueHead;
 use super::request::{AcquireRequest, Acquisition};
 use super::value_turn::{Fate, ValueTurn};
@@ -292,7 +292,7 @@ impl RawGuard {
             primaries.send(&command, Delivery::NotApplied, budget, hold)
         };
         let reply = release.join_watchdog(Duration::ZERO).and_then(|()| {
-            let hold = HeldLease::of_holder(&client.backend, &state, reader.owner);
+            let hold = LeaseKeeper::of_holder(&client.backend, &state, reader.owner);
             hold.send(budget, state.deadline.get(), send)
         });
         let has_failed = reply.is_err();

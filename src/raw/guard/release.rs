@@ -23,7 +23,7 @@ use crate::raw::request::Acquisition;
 use crate::raw::value_turn::{Stage, ValueTurn};
 use crate::telemetry::EventKind;
 use crate::timing::{MAX_HANDOFFS, MAX_VERDICT_WAIT, cap, earliest};
-use crate::transport::{Budget, Cause, Failure, PendingReply, Pipeline};
+use crate::transport::{Budget, Bundle, Cause, Failure, PendingReply};
 use crate::util::counter::{Counted, wait_until};
 
 /// A release whose lease has ended, but whose script has not been sent.
@@ -65,8 +65,8 @@ pub(in crate::raw) fn send_all(
 ) -> Result<()> {
     depart_together(&mut releases);
     let began_at = Instant::now();
-    let begun = Pipeline::begin_all(releases, |mut release, pipeline| {
-        let script = release.begin(began_at, cutoff, pipeline);
+    let begun = Bundle::begin_all(releases, |mut release, bundle| {
+        let script = release.begin(began_at, cutoff, bundle);
         (release, script)
     });
     worst(
@@ -110,7 +110,7 @@ impl<'a> PendingRelease<'a> {
         &mut self,
         began_at: Instant,
         cutoff: Option<Instant>,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
     ) -> Script<'a> {
         let client = self.client;
         let state = &self.lease.state;
@@ -138,7 +138,7 @@ impl<'a> PendingRelease<'a> {
                     release.is_last = client.guards.get() == 0;
                 }
                 let store = &client.backend.store;
-                return Script::Sent(store.begin_cleanup(&self.command, budget, pipeline), budget);
+                return Script::Sent(store.begin_cleanup(&self.command, budget, bundle), budget);
             }
         };
         self.record_timeout(&result, budget);

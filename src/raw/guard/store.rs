@@ -25,7 +25,7 @@ use crate::protocol::{
 use crate::raw::local_queue::Offer;
 use crate::raw::value_turn::{Fate, Reading, Stage, ValueTurn};
 use crate::raw::{Lease, Queueing, RawLock, RawMultiGuard};
-use crate::transport::{Budget, Cause, Command, Failure, Pipeline, Subscriber};
+use crate::transport::{Budget, Bundle, Cause, Command, Failure, Subscriber};
 use crate::wait::Wait;
 
 /// The locks of one update. Dropping this releases those that are still held, in one round trip.
@@ -288,7 +288,7 @@ impl ValueGuard {
         let budget = self.budget_for_store();
         command.releases = next.is_none();
         let primaries = backend.primaries()?;
-        let reply = primaries.begin(command.clone(), budget, &mut Pipeline::eager());
+        let reply = primaries.begin(command.clone(), budget, &mut Bundle::eager());
         if let Some(reading) = next {
             let turn = self.anchor.turn.after_store(command.place, len, reading);
             self.pass_on(turn);

@@ -28,7 +28,7 @@ const MAX_INTERVAL: Duration = Duration::from_millis(250);
 /// caller has asked for.
 const BRIEF_TTL: Duration = Duration::from_secs(2);
 
-pub(in crate::raw) struct HeldLease<'a> {
+pub(in crate::raw) struct LeaseKeeper<'a> {
     backend: &'a Backend,
     clock: &'a Clock,
     renew: Renew,
@@ -44,7 +44,7 @@ pub(in crate::raw) struct HeldLease<'a> {
     was_renewed: Cell<bool>,
 }
 
-impl<'a> HeldLease<'a> {
+impl<'a> LeaseKeeper<'a> {
     /// For an attempt to acquire that was sent at `sent_at`, and whose lease `renew` would renew.
     /// Its caller waits for up to `limit`, or until one of `cancellations` is sent.
     pub(in crate::raw) fn of_grant(
@@ -172,7 +172,7 @@ impl<'a> HeldLease<'a> {
     }
 }
 
-impl Hold for HeldLease<'_> {
+impl Hold for LeaseKeeper<'_> {
     fn time_left(&self, waited: Duration) -> Duration {
         self.limit.saturating_sub(waited)
     }

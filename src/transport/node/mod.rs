@@ -6,7 +6,7 @@
 //! | Way | Thread | Requests |
 //! |---|---|---|
 //! | `direct`, with a connection from the `pool` | The caller's | A `transaction`, a read such as `GET` or `SCAN`, and most scripts while the client is not busy |
-//! | Through a `multiplexer` | The multiplexer's | Renewals use one. Polls, pipelines, Redlock's scripts and those of a busy client use another, unless they wait for all `replicas`, which takes a third |
+//! | Through a `multiplexer` | The multiplexer's | Renewals use one. Polls, bundles, Redlock's scripts and those of a busy client use another, unless they wait for all `replicas`, which takes a third |
 //! | As a `blocking` claim | The caller's, except on Redlock | The acquire of the next waiter |
 //!
 //! Whichever way it takes, an `exchange` writes it with its `replica_wait` and matches its replies,
@@ -29,6 +29,7 @@
 //! | Subscription | 1 | Notifications |
 
 mod blocking;
+mod bundle;
 mod confirmation;
 mod direct;
 mod exchange;
@@ -38,7 +39,6 @@ mod lookup;
 mod multiplexer;
 mod optional;
 mod overflow;
-mod pipeline;
 mod pool;
 mod preparation;
 mod primacy;
@@ -58,11 +58,11 @@ use std::time::Duration;
 use redis::{ConnectionInfo, Value};
 
 pub(crate) use self::blocking::BlockingConnection;
+pub(crate) use self::bundle::{Bundle, PendingReply};
 pub(super) use self::direct::send_all;
 pub(crate) use self::hold::{Hold, Outlook};
 pub(crate) use self::listener::Subscriber;
 pub(super) use self::multiplexer::InFlight;
-pub(crate) use self::pipeline::{PendingReply, Pipeline};
 pub(crate) use self::replicas::ReplicaTiming;
 pub(super) use self::routing::Addressing;
 pub(super) use self::script::resolve_retry;
@@ -166,14 +166,14 @@ impl Node {
         self.endpoint.address()
     }
 
-    /// Sends `command` as part of a `pipeline`, and to no other node whatever happens.
+    /// Sends `command` as part of a `bundle`, and to no other node whatever happens.
     pub(crate) fn begin<C: Command>(
         &self,
         command: C,
         budget: Budget,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
     ) -> PendingReply<'_, C::Reply> {
-        let in_flight = self.enqueue(&command, budget, pipeline);
+        let in_flight = self.enqueue(&command, budget, bundle);
         Box::new(move |budget| {
             let reply = in_flight?.wait(&self.endpoint, budget)?;
             reply.confirm(&command, &self.replicas, &budget)

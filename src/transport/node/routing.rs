@@ -1,8 +1,8 @@
 //! Chooses the connection for a script.
 
+use super::bundle::Bundle;
 use super::confirmation::Reply;
 use super::multiplexer::{InFlight, Multiplexer, Outbox};
-use super::pipeline::Pipeline;
 use super::pool::{Pool, Pooled};
 use super::request::Request;
 use super::{Node, script};
@@ -89,16 +89,16 @@ impl Node {
         multiplexer.enqueue(command, budget, &mut Outbox::default(), confirm);
     }
 
-    /// Adds `command` to `pipeline`.
+    /// Adds `command` to `bundle`.
     pub(in crate::transport) fn enqueue<C: Command>(
         &self,
         command: &C,
         budget: Budget,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
     ) -> Result<InFlight<C::Reply>, Failure> {
         let budget = self.survey_for(command, true, budget)?;
         let multiplexer = self.multiplexer_for(command, true);
-        Ok(multiplexer.begin(command.clone(), budget, &mut pipeline.outbox))
+        Ok(multiplexer.begin(command.clone(), budget, &mut bundle.outbox))
     }
 
     /// Brings the number of replicas up to date if `command` needs it, and returns its budget.

@@ -1,4 +1,4 @@
-//! Takes one command to its primary and confirms the reply, whether it is alone or in a pipeline.
+//! Takes one command to its primary and confirms the reply, whether it is alone or in a bundle.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -9,16 +9,16 @@ use crate::error::Delivery;
 use crate::transport::budget::Budget;
 use crate::transport::command::Command;
 use crate::transport::failure::{Cause, Failure};
-use crate::transport::node::{Hold, InFlight, Pipeline, resolve_retry};
+use crate::transport::node::{Bundle, Hold, InFlight, resolve_retry};
 
 /// How far a command has come.
 pub(crate) enum Progress<'a, R> {
     /// It has yet to be sent. The field says whether a previous attempt may have been applied,
     /// which can change the meaning of this attempt's result.
     Unsent(Delivery),
-    /// A pipeline has taken it to the first node of its route, which may have failed to send it.
+    /// A bundle has taken it to the first node of its route, which may have failed to send it.
     Routed(Route<'a>, Result<InFlight<R>, Failure>),
-    /// A pipeline has found no route for it, or has failed to send an earlier command.
+    /// A bundle has found no route for it, or has failed to send an earlier command.
     Failed(Failure),
 }
 
@@ -29,28 +29,28 @@ impl<R> Default for Progress<'_, R> {
 }
 
 impl Primaries {
-    /// Adds `command` to `pipeline`, unless it is better sent by itself.
+    /// Adds `command` to `bundle`, unless it is better sent by itself.
     pub(crate) fn start<C: Command>(
         &self,
         command: &C,
         budget: Budget,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
     ) -> Progress<'_, C::Reply> {
-        if pipeline.is_single {
+        if bundle.is_single {
             return Progress::default();
         }
-        if let Some(failure) = &pipeline.failure {
+        if let Some(failure) = &bundle.failure {
             return Progress::Failed(failure.clone());
         }
-        let routing = Routing::of(command, pipeline.began_at.elapsed());
+        let routing = Routing::of(command, bundle.began_at.elapsed());
         match self.route(command.keys().routing_key(), routing, budget) {
             Ok(route) => {
-                let begun = route.node().enqueue(command, budget, pipeline);
-                pipeline.failure = begun.as_ref().err().cloned();
+                let begun = route.node().enqueue(command, budget, bundle);
+                bundle.failure = begun.as_ref().err().cloned();
                 Progress::Routed(route, begun)
             }
             Err(failure) => {
-                pipeline.failure = Some(failure.clone());
+                bundle.failure = Some(failure.clone());
                 Progress::Failed(failure)
             }
         }
@@ -70,7 +70,7 @@ impl Primaries {
         }
     }
 
-    /// Returns the result of what a pipeline has sent. If `command` has yet to reach its primary,
+    /// Returns the result of what a bundle has sent. If `command` has yet to reach its primary,
     /// this returns the delivery so far instead.
     pub(crate) fn collect<C: Command>(
         &self,
@@ -89,7 +89,7 @@ impl Primaries {
         let result = reply.and_then(|reply| reply.confirm(command, &node.replicas, hold));
         let should_resend = route.record(result.as_ref().err());
         match result {
-            // After a timeout, too little time is left for the rest of the pipeline.
+            // After a timeout, too little time is left for the rest of the bundle.
             Err(failure) if should_resend && failure.cause != Cause::TimedOut => {
                 ControlFlow::Continue(failure.delivery)
             }

@@ -23,7 +23,7 @@ use super::budget::Budget;
 use super::command::{Command, KeyGroup, PrimaryCheck, Watched};
 use super::config::Config;
 use super::failure::Failure;
-use super::node::{Commit, Node, PendingReply, Pipeline, RoundTrips};
+use super::node::{Bundle, Commit, Node, PendingReply, RoundTrips};
 use crate::error::{Delivery, Result};
 use crate::util::slot::slot_of;
 
@@ -61,14 +61,14 @@ impl Primaries {
         self.send(command, Delivery::NotApplied, budget, &budget)
     }
 
-    /// Like [`execute`](Self::execute), but as part of a `pipeline`.
+    /// Like [`execute`](Self::execute), but as part of a `bundle`.
     pub(crate) fn begin<C: Command>(
         &self,
         command: C,
         budget: Budget,
-        pipeline: &mut Pipeline,
+        bundle: &mut Bundle,
     ) -> PendingReply<'_, C::Reply> {
-        let progress = self.start(&command, budget, pipeline);
+        let progress = self.start(&command, budget, bundle);
         Box::new(move |budget| self.complete(&command, progress, budget, &budget))
     }
 

@@ -188,7 +188,7 @@ impl Driver {
     /// Writes the requests that are still wanted, and one `WAIT` for all of them if they need it.
     fn write(&mut self, connection: &mut Connection) -> Result<(), Failure> {
         let mut submissions = self.take_unwritten();
-        let is_unwanted = |one: &mut Submission| !one.is_wanted() || !one.fate.try_send();
+        let is_unwanted = |one: &mut Submission| !one.is_wanted() || !one.dispatch.try_send();
         for submission in submissions.extract_if(.., is_unwanted) {
             submission.discard(&self.replicas);
         }

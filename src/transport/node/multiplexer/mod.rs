@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use self::driver::Driver;
 use self::mailbox::MailboxSender;
 pub(crate) use self::outbox::Outbox;
-use self::submission::{Fate, Submission};
+use self::submission::{Dispatch, Submission};
 use super::confirmation::Reply;
 use super::pool::Pool;
 use super::primacy::Primacy;
@@ -56,7 +56,7 @@ pub(crate) struct Multiplexer {
 /// A request that has been submitted, and whose result nobody has collected yet.
 pub(crate) struct InFlight<R> {
     result: Arc<Oneshot<Result<Reply<R>, Failure>>>,
-    fate: Fate,
+    dispatch: Dispatch,
 }
 
 impl<R> InFlight<R> {
@@ -66,7 +66,7 @@ impl<R> InFlight<R> {
         match self.result.recv(budget.deadline()) {
             Some(result) => result,
             None => {
-                let failure = endpoint.timed_out(self.fate.give_up());
+                let failure = endpoint.timed_out(self.dispatch.give_up());
                 Err(failure.with_limit(Limit::Total(budget.length())))
             }
         }
@@ -87,7 +87,7 @@ impl<R> InFlight<R> {
         }
         if let Err(replaced) = primacy.check(term) {
             // Whatever the former primary does is discarded, so the request can go to the new.
-            self.fate.give_up();
+            self.dispatch.give_up();
             return Err(replaced.with_delivery(Delivery::NotApplied));
         }
         self.wait(&primacy.endpoint, budget)
@@ -149,8 +149,8 @@ impl Multiplexer {
             }
             sender.send(result);
         };
-        let fate = self.enqueue(command, budget, outbox, report);
-        InFlight { result, fate }
+        let dispatch = self.enqueue(command, budget, outbox, report);
+        InFlight { result, dispatch }
     }
 
     pub(super) fn enqueue<C: Command>(
@@ -159,12 +159,12 @@ impl Multiplexer {
         budget: Budget,
         outbox: &mut Outbox,
         report: impl FnOnce(&C, Result<Reply<C::Reply>, Failure>) + Send + 'static,
-    ) -> Fate {
+    ) -> Dispatch {
         let request = Request::script(&command, budget);
         let Ok(mailbox) = self.start() else {
             let execute = |own| script::execute(&self.pool, own, &self.replicas, &command, request);
             report(&command, self.pool.checkout(budget).and_then(execute));
-            return Fate::sent();
+            return Dispatch::sent();
         };
         let lane = command.policy().lane;
         let poll = (lane == Lane::Polls).then(|| self.polls.add());
@@ -179,9 +179,9 @@ impl Multiplexer {
             drop(outstanding);
             report(command, result);
         });
-        let fate = submission.fate.clone();
+        let dispatch = submission.dispatch.clone();
         outbox.push(mailbox, submission);
-        fate
+        dispatch
     }
 
     /// Spawns the thread, unless it is running.

@@ -24,9 +24,9 @@ use crate::util::signal::Signal;
 /// 1. It sees that its acquire has not been written, and concludes that it needs no rollback.
 /// 2. The driver writes the acquire, and the server grants a lock that nobody will release.
 #[derive(Clone, Default)]
-pub(in crate::transport::node) struct Fate(Arc<OnceLock<Delivery>>);
+pub(in crate::transport::node) struct Dispatch(Arc<OnceLock<Delivery>>);
 
-impl Fate {
+impl Dispatch {
     pub(super) fn sent() -> Self {
         Self(Arc::new(Delivery::MaybeApplied.into()))
     }
@@ -45,7 +45,7 @@ impl Fate {
 /// A request, and the function that receives its result.
 pub(super) struct Submission {
     pub(super) request: Request,
-    pub(super) fate: Fate,
+    pub(super) dispatch: Dispatch,
     pub(super) lane: Lane,
     session: Option<Uuid>,
     withdrawn: Option<Arc<Signal>>,
@@ -77,10 +77,10 @@ impl Submission {
         Self {
             request,
             // A cleanup is written even if its caller gives up.
-            fate: if lane == Lane::Cleanups {
-                Fate::sent()
+            dispatch: if lane == Lane::Cleanups {
+                Dispatch::sent()
             } else {
-                Fate::default()
+                Dispatch::default()
             },
             lane,
             session: command.policy().session,
@@ -154,11 +154,11 @@ mod tests {
 
     #[test]
     fn request_is_either_withdrawn_or_sent() {
-        let withdrawn = Fate::default();
+        let withdrawn = Dispatch::default();
         assert_eq!(withdrawn.give_up(), Delivery::NotApplied);
         assert!(!withdrawn.try_send());
 
-        let sent = Fate::default();
+        let sent = Dispatch::default();
         assert!(sent.try_send());
         assert_eq!(sent.give_up(), Delivery::MaybeApplied);
     }

@@ -5,7 +5,7 @@ use leasehold::{
     Client, FencingToken, JobRun, Lease, Predecessor, Result, RwLockReadGuard, SemaphorePermit,
 };
 
-use super::release::Exit;
+use super::exit::Exit;
 use crate::args::plan::{Mode, Plan};
 use crate::locks::exclusive::{self, ExclusiveGuard};
 use crate::locks::policy::WaitPolicy;

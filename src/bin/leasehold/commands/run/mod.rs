@@ -7,6 +7,7 @@ mod conclude;
 mod prepare;
 mod supervise;
 
+mod exit;
 mod guard;
 mod progress;
 mod release;

@@ -13,9 +13,12 @@ use crate::transport::failure::Failure;
 /// A request that has been begun. Calling it waits for the reply, within the given budget.
 pub(crate) type PendingReply<'a, R> = Box<dyn FnOnce(Budget) -> Result<R, Failure> + 'a>;
 
-/// The requests that have been begun so far. Dropping this sends them, so nobody may wait for one
+/// The requests that have been begun so far. Unlike those of a `redis::Pipeline`, they are
+/// independent of each other.
+///
+/// Dropping this sends them, so nobody may wait for one
 /// of their replies before that.
-pub(crate) struct Pipeline {
+pub(crate) struct Bundle {
     pub(super) outbox: Outbox,
     pub(in crate::transport) began_at: Instant,
     /// Whether there is only one. It is then faster to send it from the caller's thread.
@@ -25,8 +28,8 @@ pub(crate) struct Pipeline {
     pub(in crate::transport) failure: Option<Failure>,
 }
 
-impl Pipeline {
-    /// Starts a pipeline of at least `len` requests.
+impl Bundle {
+    /// Starts a bundle of at least `len` requests.
     pub(crate) fn new(len: usize) -> Self {
         Self {
             outbox: Outbox::default(),
@@ -36,7 +39,7 @@ impl Pipeline {
         }
     }
 
-    /// Starts a pipeline for a caller that has something else to do before it collects the replies.
+    /// Starts a bundle for a caller that has something else to do before it collects the replies.
     /// Even a single request is then sent at once.
     pub(crate) fn eager() -> Self {
         Self::new(usize::MAX)
@@ -48,8 +51,8 @@ impl Pipeline {
         mut begin: impl FnMut(T, &mut Self) -> R,
     ) -> Vec<R> {
         let items = items.into_iter();
-        let mut pipeline = Self::new(items.len());
-        items.map(|item| begin(item, &mut pipeline)).collect()
+        let mut bundle = Self::new(items.len());
+        items.map(|item| begin(item, &mut bundle)).collect()
     }
 
     /// Returns the reply to a request that has failed before it was sent.
