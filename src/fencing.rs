@@ -9,7 +9,7 @@ use std::str::FromStr;
 /// A holder can be paused, lose its lock, and then overwrite the work of the next holder. A fencing
 /// token lets your database reject that late write. Before you read a row, save your token in it,
 /// unless it already has a larger one. Then write only if the row still has your token. [Fence your
-/// writes](crate::guide::fencing) shows how to do this in SQL.
+/// writes](crate::guide::writing#fencing) shows how to do this in SQL.
 ///
 /// A token always fits in an `i64`, so you can store it in a `BIGINT` column. Only tokens of the
 /// same lock are comparable.
@@ -25,6 +25,33 @@ use std::str::FromStr;
 /// assert_eq!(FencingToken::try_from(column)?, new);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// # Rows that are added or deleted
+///
+/// A token in the row requires a row that always exists. Otherwise, keep the tokens in a
+/// separate table, whose primary key is the lock's `name`. Never delete from that table. With
+/// autocommit on, always claim, read and write in this order:
+///
+/// ```sql
+/// INSERT INTO fences (name, token) VALUES (:name, :token) ON CONFLICT DO NOTHING;
+/// UPDATE fences SET token = :token WHERE name = :name AND token <= :token;
+/// SELECT qty FROM stock WHERE item = :item;
+/// BEGIN;
+/// UPDATE fences SET token = :token WHERE name = :name AND token = :token;
+/// DELETE FROM stock WHERE item = :item; -- Or any other writes.
+/// COMMIT;
+/// ```
+///
+/// If either update matches no row, roll back and stop. The second update also makes a newer holder's
+/// claim wait until you commit.
+///
+/// # MySQL
+///
+/// In MySQL, make `name` a `VARBINARY(1024)`, write `INSERT IGNORE`, and omit the `ON CONFLICT` clause.
+///
+/// MySQL also reports how many rows an update *changed* rather than matched, so one that leaves a row
+/// as it was looks like a rejection. You must therefore connect with the flag `CLIENT_FOUND_ROWS`. In
+/// the `mysql` crate, pass it to `OptsBuilder::additional_capabilities`.
 ///
 /// # When a token can decrease
 ///

@@ -38,6 +38,10 @@ pub struct Wait {
     pub(crate) outages: Outages,
     /// Ends the wait like a deadline, but never cuts a request short.
     pub(crate) obsolete_at: Option<Instant>,
+    /// Whether a busy lock or a full server ends the wait, so that only an outage is retried.
+    pub(crate) ends_at_refusal: bool,
+    /// Cancels the wait on behalf of a batch that is ending.
+    pub(crate) stop: Option<CancellationToken>,
 }
 
 /// How long a wait retries while the server is unavailable, unless its deadline comes first.
@@ -57,8 +61,6 @@ pub(crate) enum Outages {
 pub(crate) enum Until {
     /// A single attempt.
     Now,
-    /// Attempts until the server grants the lock, or refuses because it is busy or out of memory.
-    Refused,
     Forever,
     For(Duration),
     At(Instant),
@@ -107,10 +109,14 @@ impl Wait {
         Wait::new(Until::Now, Outages::Limited)
     }
 
-    /// Retries during an outage for as long as `outages` allows, but does not wait for a holder or
-    /// for a full server. It applies only to locks that queue on the server.
-    pub(crate) fn until_refused(outages: Outages) -> Wait {
-        Wait::new(Until::Refused, outages)
+    /// Does not wait for a holder or for a full server. Retries during an outage for as long as
+    /// this wait or `outages` allows. It applies only to locks that queue on the server.
+    pub(crate) fn until_refused(mut self, outages: Outages) -> Self {
+        self.ends_at_refusal = true;
+        if self.outages == Outages::Limited {
+            self.outages = outages;
+        }
+        self
     }
 
     fn new(until: Until, outages: Outages) -> Wait {
@@ -119,6 +125,8 @@ impl Wait {
             cancellation: None,
             outages,
             obsolete_at: None,
+            ends_at_refusal: false,
+            stop: None,
         }
     }
 
@@ -142,7 +150,7 @@ impl Wait {
     pub(crate) fn deadline(&self, now: Instant, max_wait: Option<Duration>) -> Option<Instant> {
         let own = match self.until {
             Until::Now => Some(now),
-            Until::Refused | Until::Forever => None,
+            Until::Forever => None,
             Until::For(timeout) => now.checked_add(timeout),
             Until::At(deadline) => Some(deadline),
         };

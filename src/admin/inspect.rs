@@ -57,7 +57,7 @@ pub struct LockInfo {
     pub permits: Option<Permits>,
     /// The most recent fencing token that the server issued. This is `None` once the lock has been
     /// idle for so long that the server has
-    /// [forgotten it](crate::guide::limits#released-locks-use-memory).
+    /// [forgotten it](crate::guide::limits#memory).
     pub fencing_token: Option<FencingToken>,
     /// The time until the last lease expires, unless it is renewed. For a lock in cooldown or a
     /// completed job, this is the time until the cooldown or the completion expires.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use std::{fmt, slice};
 
 use crossbeam_channel::Receiver;
+use redis::{FromRedisValue, Pipeline};
 
 use super::{
     MultiMutexGuard, MutexGuard, ReentrantMutexGuard, RwLockReadGuard, RwLockWriteGuard,
@@ -14,7 +15,7 @@ use super::{
 use crate::JobRun;
 use crate::error::{Error, Result};
 use crate::fencing::FencingToken;
-use crate::raw::{Lease, Predecessor};
+use crate::raw::{Lease, Predecessor, transaction};
 
 /// A held lock of any kind.
 ///
@@ -140,6 +141,35 @@ pub trait FencedGuard: Guard {
     #[doc(alias = "previous_holder_crashed")]
     fn predecessor(&self) -> &Predecessor {
         self.leases()[0].predecessor()
+    }
+
+    /// Runs `pipeline` as a Redis transaction that commits only if the lock is still held.
+    ///
+    /// This method is generic, so it needs an `impl FencedGuard` rather than a `dyn FencedGuard`.
+    ///
+    /// # Errors
+    ///
+    /// See [`MutexGuard::transaction`] for guarantees and errors.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let server = leasehold::testing::Server::start()?;
+    /// # let client = server.client();
+    /// use leasehold::{FencedGuard, Result, redis};
+    ///
+    /// fn save_cursor(guard: &impl FencedGuard, row: u64) -> Result<()> {
+    ///     guard.transaction(redis::pipe().set("cursor", row))
+    /// }
+    ///
+    /// save_cursor(&client.mutex("lock:cursor").lock()?, 7)?;
+    /// # Ok::<(), leasehold::Error>(())
+    /// ```
+    fn transaction<T: FromRedisValue>(&self, pipeline: &Pipeline) -> Result<T>
+    where
+        Self: Sized,
+    {
+        transaction(&[&self.leases()[0]], pipeline)
     }
 }
 

@@ -1,4 +1,6 @@
-//! Simulates the loss of a lock.
+//! Simulates the loss of a lock or of a reply.
+
+use std::sync::atomic::Ordering;
 
 use crate::protocol::ForceUnlock;
 use crate::{Client, Lease};
@@ -55,4 +57,32 @@ pub fn lose_by_name(client: &Client, name: &str) -> bool {
         lose(lease);
     }
     !leases.is_empty()
+}
+
+/// Makes the next write of `client` or one of its clones commit, and then fail with
+/// [`Indeterminate`](crate::ErrorKind::Indeterminate), as if its reply had been lost.
+///
+/// Use this to check that a retry does not apply its write twice. It affects one transaction, query
+/// or change to shared values. Reads do not count, and neither do a lock's own requests. After a
+/// transaction, its lock is lost, as it would be in a real outage.
+///
+/// # Examples
+///
+/// ```
+/// use leasehold::redis;
+/// use leasehold::testing::{self, Server};
+///
+/// let server = Server::start()?;
+/// let client = server.client();
+/// testing::lose_next_reply(&client);
+/// let error = client.query::<()>(redis::pipe().incr("visits", 1)).unwrap_err();
+/// assert!(error.is_indeterminate());
+///
+/// let (visits,): (u32,) = client.query(redis::pipe().get("visits"))?;
+/// assert_eq!(visits, 1); // A blind retry would have made that 2.
+/// # Ok::<(), leasehold::Error>(())
+/// ```
+pub fn lose_next_reply(client: &Client) {
+    let context = &client.inner.context;
+    context.loses_next_reply.store(true, Ordering::Relaxed);
 }

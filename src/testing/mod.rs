@@ -2,7 +2,10 @@
 //!
 //! [`Server`] gives each test its own Redis, which it can pause, kill or restart to simulate an
 //! outage. To test how your code handles a lost lock, revoke the lock with [`lose()`] or
-//! [`lose_by_name`].
+//! [`lose_by_name`]. To test a retry, call [`lose_next_reply`].
+//!
+//! Enable the feature only for your tests, as with `cargo add --dev leasehold --features testing`
+//! and the `--path` or `--git` of your dependency.
 //!
 //! ```no_run
 //! # fn main() -> leasehold::Result<()> {
@@ -15,6 +18,21 @@
 //! There is no in-memory client. To test without Redis, move the work into a function that takes a
 //! closure instead of a guard. Pass `|| guard.check()` in production, and
 //! `|| Err(ErrorKind::Lost.into())` in the test.
+//!
+//! # Drills
+//!
+//! Cause these failures on purpose, to test your whole application:
+//!
+//! | Drill | Expected result |
+//! |---|---|
+//! | Revoke a lock with `force_unlock` | The loss is logged, with no duplicate results or negative stock |
+//! | `SIGSTOP` the holder until its successor has written, then `SIGCONT` | `check` fails, and the resource rejects the stale write |
+//! | `SIGKILL` the holder | A waiter acquires within about one TTL, and its predecessor is `Abandoned` |
+//! | [Pause](Server::pause) the server for half a TTL | Holders and waiters recover |
+//! | Pause the server for well over a TTL | Holders get `Lost`, and `lock` returns `Unavailable` |
+//!
+//! Four of the repository's examples make
+//! [two holders overlap](crate::guide::runbooks#did-two-holders-overlap).
 //!
 //! # Locating the server
 //!
@@ -36,7 +54,7 @@ mod port;
 mod server;
 mod start;
 
-pub use lose::{lose, lose_by_name};
+pub use lose::{lose, lose_by_name, lose_next_reply};
 // Like the other hidden items, this serves the crate's own tests and is not part of the public API.
 #[doc(hidden)]
 pub use port::Port;

@@ -10,7 +10,7 @@ use test_support::assert_cmd::assert::Assert;
 use crate::once::distant_nightly;
 use crate::prelude::*;
 
-const GUIDE: &str = include_str!("../../src/guide/jobs.md");
+const GUIDE: &str = include_str!("../../src/guide/cli.md");
 const TIMESTAMP: &str = "leasehold_status_timestamp_seconds";
 /// Prometheus scrapes once a minute, and each phase of a test lasts this many simulated minutes.
 const PHASE: usize = 30;
@@ -125,7 +125,7 @@ impl Fleet {
         });
         let tests = json!({"rule_files": ["rules.yml"], "tests": [test]});
         self.cli.write("tests.yml", tests.to_string());
-        let (_, rules) = GUIDE.split_once("```yaml\n").unwrap();
+        let rules = &GUIDE[GUIDE.find("groups:\n").unwrap()..];
         self.cli
             .write("rules.yml", rules.split_once("```").unwrap().0);
         self.cli

@@ -4,7 +4,7 @@ use std::{env, fs};
 
 use crate::prelude::*;
 
-const GUIDE: &str = include_str!("../../src/guide/patterns.md");
+const GUIDE: &str = include_str!("../../src/guide/recipes.md");
 const DATE: &str = "2026-03-01";
 
 #[expect(dead_code, reason = "`main` would read the test harness's arguments")]

@@ -327,7 +327,7 @@ fn prometheus_output_has_every_state_and_escapes_names(cli: Cli) {
     }
 }
 
-const GUIDE: &str = include_str!("../../src/guide/jobs.md");
+const GUIDE: &str = include_str!("../../src/guide/cli.md");
 
 #[rstest]
 #[ignore = "long level"]
@@ -347,8 +347,9 @@ fn promtool_accepts_the_metrics(cli: Cli) {
 fn crontab_entry_of_the_guide_prints_only_if_a_job_is_unhealthy(cli: Cli) {
     let mut lines = GUIDE.lines();
     let entry = lines.find_map(|line| line.strip_prefix("0 8 * * * "));
-    cli.ok("once backup -- true");
+    cli.ok("once report -- true");
     cli.sh(entry.unwrap()).finish().stdout("").stderr("");
+    cli.ok("forget report");
     cli.run("once report -- false").code(1);
     let mail = cli.sh(entry.unwrap()).finish().code(2);
     let mail = String::from_utf8_lossy(&mail.get_output().stdout);

@@ -211,7 +211,7 @@ fn every_metric_is_exported_under_its_documented_name() {
 
         let family = |name: &'_ String| name.split('{').next().unwrap().replace("_count", "");
         let families: BTreeSet<_> = expected.keys().map(family).collect();
-        let guide = include_str!("../../src/guide/operations.md");
+        let guide = include_str!("../../src/guide/runbooks.md");
         let words = guide.split(|c: char| !c.is_ascii_lowercase() && c != '_');
         let alerts: Vec<_> = words.filter(|w| w.starts_with("leasehold_")).collect();
         assert!(alerts.contains(&"leasehold_acquire_failures_total"));

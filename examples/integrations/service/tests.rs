@@ -5,7 +5,8 @@ use std::io::{self, BufRead, BufReader, Lines, Write};
 use std::net::TcpStream;
 use std::process::{self, ChildStdout, Command, ExitStatus, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use leasehold::testing::Port;
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 use test_support::prelude::*;
 
 /// Dropping it kills the process.
@@ -13,23 +14,28 @@ struct Service {
     process: process::Child,
     output: Lines<BufReader<ChildStdout>>,
     address: String,
+    _port: Port,
 }
 
 impl Service {
     fn start(url: &str) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
+        let port = Port::reserve().unwrap();
+        let address = format!("127.0.0.1:{}", port.number());
+        let mut command = Command::new("/bin/sh");
         command
-            .arg("127.0.0.1:0")
+            .args(["-c", r#"ulimit -n 1024 && exec "$@""#, "sh"])
+            .args([env!("CARGO_BIN_EXE_service"), &address])
             .env_clear()
             .env("LEASEHOLD_URL", url);
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut service = Self {
             output: BufReader::new(process.stdout.take().unwrap()).lines(),
             process,
-            address: String::new(),
+            address,
+            _port: port,
         };
         let greeting = service.output.next().unwrap().unwrap();
-        service.address = greeting.replace("listening on ", "");
+        assert!(greeting.starts_with("listening on"), "{greeting}");
         service
     }
 
@@ -61,13 +67,11 @@ impl Drop for Service {
 
 /// Returns the status and the body, or nothing if the service does not answer.
 fn request(address: &str, line: &str) -> String {
-    TcpStream::connect(address).map_or(String::new(), |stream| request_on(stream, line))
-}
-
-fn request_on(mut stream: TcpStream, line: &str) -> String {
-    let exchange = move || {
+    let exchange = || {
+        let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(3 * TIMEOUT))?;
-        write!(stream, "{line} HTTP/1.0\r\n\r\n")?;
+        let request = format!("{line} HTTP/1.1\r\nHost: bank\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes())?;
         io::read_to_string(stream)
     };
     let response = exchange().unwrap_or_default();
@@ -93,13 +97,8 @@ fn bank() -> ProxiedServer {
     server
 }
 
-/// Matches the `EXEC` of a transfer.
-fn is_commit() -> impl Matcher {
-    let is_writing = AtomicBool::new(false);
-    move |request: &Request| {
-        let is_receipt = request.name() == "SETEX";
-        is_writing.fetch_or(is_receipt, Ordering::SeqCst) && request.name() == "EXEC"
-    }
+fn is_commit(request: &Request) -> bool {
+    request.runs("value/store")
 }
 
 fn transfers(server: &ProxiedServer) -> usize {
@@ -111,9 +110,7 @@ fn transfer_whose_reply_is_lost_is_applied_once() {
     let server = bank();
     let service = Service::start(&server.proxy.url());
     let call = |line| settle(|| service.address.clone(), line);
-    let fault = server
-        .proxy
-        .once(is_commit(), Action::DisconnectBeforeReply);
+    let fault = server.proxy.once(is_commit, Action::DisconnectBeforeReply);
 
     assert_eq!(call("POST /transfers/1/alice/bob/600"), "200 done");
     assert_eq!(fault.hits(), 1);
@@ -125,6 +122,10 @@ fn transfer_whose_reply_is_lost_is_applied_once() {
     for line in [
         "POST /transfers/3/bob/bob/1",
         "POST /transfers/3/alice/bob/-1",
+        "POST /transfers/3/alice/b%20b/1",
+        "POST /transfers/3/alice/bob:lh/1",
+        "POST /transfers//alice/bob/1",
+        "GET /balances/alice,",
     ] {
         assert!(call(line).starts_with("400"), "{line}");
     }
@@ -133,13 +134,81 @@ fn transfer_whose_reply_is_lost_is_applied_once() {
 }
 
 #[test]
+fn id_stands_for_one_transfer_however_it_is_spelled() {
+    let server = bank();
+    let service = Service::start(&server.proxy.url());
+    let call = |line| settle(|| service.address.clone(), line);
+    assert_eq!(call("POST /transfers/o:3/alice/bob/1"), "200 done");
+    assert_eq!(call("POST /transfers/o%3A3/alice/bob/1"), "200 done");
+    for line in [
+        "POST /transfers/o:3/alice/bob/2",
+        "POST /transfers/o:3/bob/carol/1",
+    ] {
+        assert_eq!(call(line), "409 another transfer has this ID");
+    }
+    assert_eq!(call("GET /balances/alice,bob,carol"), "200 [999, 1, 0]");
+}
+
+/// Sends 50 requests a second for `duration`, and returns the answers.
+fn flood(address: &str, duration: Duration) -> Vec<String> {
+    let start = Instant::now();
+    let mut calls = Vec::new();
+    while start.elapsed() < duration {
+        let id = calls.len() as u32;
+        let line = match id % 2 {
+            0 => "GET /balances/alice".into(),
+            _ => format!("POST /transfers/{id}/alice/bob/0"),
+        };
+        let address = address.to_owned();
+        calls.push(thread::spawn(move || request(&address, &line)));
+        thread::sleep((ms(20) * (id + 1)).saturating_sub(start.elapsed()));
+    }
+    calls.into_iter().map(|call| call.join().unwrap()).collect()
+}
+
+/// The server hangs for the first half of the outage, and refuses connections for the second.
+#[test]
+#[ignore = "takes over two minutes"]
+fn serial_service_answers_throughout_a_long_outage() -> TestResult {
+    let server = Server::start()?;
+    let service = Service::start(&server.url());
+    let call = |line| settle(|| service.address.clone(), line);
+    assert_eq!(call("GET /ready"), "200 ready");
+    server.pause()?;
+    let mut answers = flood(&service.address, secs(60));
+    server.kill()?;
+    answers.extend(flood(&service.address, secs(60)));
+    answers.retain(|answer| !answer.starts_with("503"));
+    assert_eq!(answers, [""; 0]);
+
+    server.restart()?;
+    server.query::<()>("SET {bank}:balance:alice 1");
+    assert_eq!(call("POST /transfers/after/alice/bob/1"), "200 done");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long level"]
+fn service_outlasts_more_idle_connections_than_it_has_descriptors() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = Some(limit.current.unwrap_or(0).max(4096));
+    setrlimit(Resource::Nofile, limit).unwrap();
+    let server = bank();
+    let service = Service::start(&server.proxy.url());
+    let connect = |_| TcpStream::connect(&service.address).unwrap();
+    let _idle: Vec<_> = (0..2000).map(connect).collect();
+    let address = || service.address.clone();
+    assert_eq!(settle(address, "POST /transfers/1/alice/bob/1"), "200 done");
+}
+
+#[test]
 fn view_needs_no_lock() -> TestResult {
     let server = bank();
     let service = Service::start(&server.proxy.url());
     let view = || settle(|| service.address.clone(), "GET /balances/alice,bob");
-    let _guard = server.direct_client().mutex("lock:{bank}:alice").lock()?;
+    let alice = server.direct_client().shared_value("{bank}:balance:alice");
 
-    assert_eq!(view(), "200 [1000, 0]");
+    assert_eq!(alice.update(|_: &mut u64| view())?, "200 [1000, 0]");
     server.query::<()>("SET {bank}:balance:bob corrupt");
     assert!(view().starts_with("500"));
     Ok(())
@@ -151,8 +220,8 @@ fn interrupt_a_holder(signal: Signal) -> ExitStatus {
     let server = bank();
     let mut stuck = Service::start(&server.proxy.url());
     let healthy = Service::start(&server.server.url());
-    // A lost read is repeated, so the holder is stuck for as long as it lives.
-    let hang = server.proxy.always(named("EXEC"), Action::DropReply);
+    // The holder repeats its lost write for longer than a shutdown waits.
+    let hang = server.proxy.always(is_commit, Action::DropRequest);
     let address = stuck.address.clone();
     thread::spawn(move || request(&address, "POST /transfers/stuck/alice/bob/1"));
     assert!(hang.wait_hit(TIMEOUT));
@@ -189,9 +258,8 @@ fn request_that_arrives_during_a_shutdown_may_be_repeated() {
     let server = bank();
     let service = Service::start(&server.proxy.url());
     let address = service.address.clone();
-    let early_connection = TcpStream::connect(&address).unwrap();
     // A holder that hangs keeps the process alive after the signal.
-    let hang = server.proxy.always(named("EXEC"), Action::DropReply);
+    let hang = server.proxy.always(is_commit, Action::DropRequest);
     thread::spawn(move || request(&address, "POST /transfers/stuck/alice/bob/1"));
     assert!(hang.wait_hit(TIMEOUT));
 
@@ -199,7 +267,7 @@ fn request_that_arrives_during_a_shutdown_may_be_repeated() {
     eventually("the shutdown has begun", || {
         !request(&service.address, "GET /unknown").starts_with("400")
     });
-    let response = request_on(early_connection, "POST /transfers/late/alice/bob/1");
+    let response = request(&service.address, "POST /transfers/late/alice/bob/1");
     // On a slow machine, the process has reached its deadline by now.
     assert!(
         response == "503 shutting down" || response.is_empty(),

@@ -7,7 +7,7 @@ use std::{panic, thread};
 use crossbeam_channel::{Receiver, unbounded};
 
 use super::reader::{Reader, Stored};
-use super::scheduler::{Action, Outcome, Scheduler};
+use super::scheduler::{Action, Outcome, Patience, Scheduler};
 use super::worker::{Report, Work, Workers};
 use crate::error::{Error, ErrorKind, Result};
 use crate::job::Job;
@@ -22,6 +22,7 @@ pub(super) struct Coordinator<'a> {
     /// Not empty, and all of one client.
     jobs: &'a [Job],
     threads: usize,
+    wait: &'a Wait,
     scheduler: Scheduler,
     reader: Reader<'a>,
     on_progress: Box<dyn FnMut(u64) + 'a>,
@@ -34,14 +35,20 @@ impl<'a> Coordinator<'a> {
         jobs: &'a [Job],
         threads: usize,
         retry_delays: Vec<Duration>,
+        wait: &'a Wait,
         on_progress: Box<dyn FnMut(u64) + 'a>,
     ) -> Result<Self> {
         let max_wait = jobs[0].raw.client.settings.max_wait;
+        let patience = Patience {
+            wait: wait.clone(),
+            max_wait,
+        };
         Ok(Self {
             jobs,
             threads,
-            scheduler: Scheduler::new(jobs.len(), threads, retry_delays, max_wait, Instant::now()),
-            reader: Reader::new(jobs)?,
+            wait,
+            scheduler: Scheduler::new(jobs.len(), threads, retry_delays, patience, Instant::now()),
+            reader: Reader::new(jobs, wait.clone())?,
             on_progress,
             last_progress: None,
             first_panic: None,
@@ -51,7 +58,7 @@ impl<'a> Coordinator<'a> {
     pub(super) fn run(mut self, work: &Work<'_>) -> Result<()> {
         let (sender, reports) = unbounded();
         let mut result = thread::scope(|scope| {
-            let workers = Workers::spawn(scope, self.threads, self.jobs, work, &sender)?;
+            let workers = Workers::spawn(scope, self.threads, self.jobs, work, self.wait, &sender)?;
             self.reader.stop_at(Some(workers.stop.clone()));
             self.reader.make_contact()?;
             self.dispatch(&workers, &reports)
@@ -100,7 +107,7 @@ impl<'a> Coordinator<'a> {
                     self.scheduler.on_poll(items, Instant::now());
                 }
                 Action::Wait(until) => {
-                    if let Some(report) = self.jobs[0].raw.recv(reports, until, &Wait::default())? {
+                    if let Some(report) = self.jobs[0].raw.recv(reports, until, self.wait)? {
                         self.on_report(report)?;
                     }
                 }

@@ -11,7 +11,7 @@ use crate::protocol::{
     GetLockTtl, Keys, LastFailure, MAX_SKEW, Portion, StoredHistory, Take,
 };
 use crate::transport::{Budget, Bundle, Command, PendingReply, Primaries};
-use crate::wait::{CancellationToken, Wait};
+use crate::wait::{CancellationToken, Outages, Wait};
 
 /// How many items a host reads at once. Colliding on so few costs less than sharing them.
 pub(super) const CHUNK_LEN: usize = PIPELINE_DEPTH;
@@ -48,7 +48,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(jobs: &'a [Job]) -> Result<Self> {
+    pub(super) fn new(jobs: &'a [Job], wait: Wait) -> Result<Self> {
         let keys = jobs.iter().map(|job| job.raw.keys());
         let keys = keys.collect::<Result<Vec<_>>>()?;
         Ok(Self {
@@ -56,13 +56,13 @@ impl<'a> Reader<'a> {
             counter: Arc::new(CounterKeys::new(&keys, jobs.iter().any(Job::is_permanent))),
             keys,
             primaries: jobs[0].raw.client.backend.primaries()?,
-            wait: Wait::default(),
+            wait,
         })
     }
 
     /// Makes `stop` end the wait for an outage.
     pub(super) fn stop_at(&mut self, stop: Option<CancellationToken>) {
-        self.wait.cancellation = stop;
+        self.wait.stop = stop;
     }
 
     /// Fails unless the nodes of the first chunk reply, because later requests wait out any outage.
@@ -135,10 +135,7 @@ impl<'a> Reader<'a> {
             let results = self.jobs[pipelined[0]].raw.poll(&self.wait, attempt)?;
             items.extend(pipelined.iter().copied().zip(results));
             // The server has replied, so its address is right, and it is worth waiting for.
-            self.wait = Wait {
-                cancellation: self.wait.cancellation.take(),
-                ..Wait::forever()
-            };
+            self.wait.outages = Outages::Unlimited;
         }
         Ok(items)
     }

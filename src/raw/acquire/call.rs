@@ -62,7 +62,7 @@ impl<'a> Call<'a> {
             // Even a timeout that has long passed leaves time for one attempt.
             deadline.timeout_at = timeout.map(|at| at.max(now));
         }
-        deadline.ends_at_refusal = matches!(wait.until, Until::Refused);
+        deadline.ends_at_refusal = wait.ends_at_refusal;
         match wait.outages {
             Outages::Limited => {}
             Outages::UnlimitedAfterContact { at_least } => {
@@ -75,7 +75,8 @@ impl<'a> Call<'a> {
             }
         }
         let exit = &client.context.exit;
-        let own = wait.cancellation.iter().map(|token| &token.0);
+        let tokens = wait.cancellation.iter().chain(&wait.stop);
+        let own = tokens.map(|token| &token.0);
         let signals = client.context.cancellations().chain(own);
         let budget = client.backend.config.timeouts.total();
         Self {

@@ -198,6 +198,12 @@ fn commit<T: FromRedisValue>(
         };
         let budget = backend.budget().capped_at(cutoff);
         let failure = match primaries.transact(transaction, round_trips, budget) {
+            Ok(Commit::Committed(_))
+                if !transaction.is_read()
+                    && let Some(failure) = context.take_lost_reply() =>
+            {
+                return Err(end_leases(leases, &failure));
+            }
             Ok(Commit::Committed(results)) => return transaction.decode(results),
             Ok(Commit::Unmet(index)) => return Err(leases[index].state.lose(LossReason::Revoked)),
             // The transaction watches the lock keys, so even a renewal aborts it. If a lock was

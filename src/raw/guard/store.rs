@@ -20,7 +20,8 @@ use super::release::{can_hand_off, hand_off, interpret, send_all};
 use crate::backend::{Backend, Hazard};
 use crate::error::{Delivery, Error, ErrorKind, LossReason, Result};
 use crate::protocol::{
-    Expected, Owner, Ownership, Store, StoreReply, ValueSpec, Write, holder_beside, mutex_conflict,
+    Change, Expected, Owner, Ownership, Store, StoreReply, ValueSpec, Write, holder_beside,
+    mutex_conflict,
 };
 use crate::raw::local_queue::Offer;
 use crate::raw::value_turn::{Fate, Reading, Stage, ValueTurn};
@@ -172,6 +173,12 @@ impl ValueGuard {
                 are_others_released,
             }) => {
                 self.finish_stored(is_released, are_others_released);
+                let is_change = |write: &Write| !matches!(write.change, Change::Keep);
+                if command.writes.iter().any(is_change)
+                    && let Some(failure) = lease.state.context.take_lost_reply()
+                {
+                    return Err(end_leases(&[], &failure).about(lease.subject()));
+                }
                 return Ok(existed);
             }
             Ok(StoreReply::Mutex) => mutex_conflict(&command.writes[0].key),

@@ -20,7 +20,7 @@
 //! `LossReason::Forked` is not a state, and is never stored. In a forked child, a mutex may have
 //! been locked by a thread that no longer exists, so the child must not try to end the lease.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -53,9 +53,19 @@ pub(crate) struct LeaseContext {
     pub(in crate::raw) cancellation: Option<Arc<Signal>>,
     /// The process that created the client.
     pub(crate) pid: u32,
+    /// Set by `testing::lose_next_reply`.
+    pub(crate) loses_next_reply: AtomicBool,
 }
 
 impl LeaseContext {
+    /// Returns the failure that replaces the reply to a committed write, if a test has asked for one.
+    pub(in crate::raw) fn take_lost_reply(&self) -> Option<Failure> {
+        if !cfg!(feature = "testing") || !self.loses_next_reply.swap(false, Ordering::Relaxed) {
+            return None;
+        }
+        Some(Error::unavailable("the test has dropped the reply").into())
+    }
+
     /// Returns the signals that end every wait of the client.
     pub(crate) fn cancellations(&self) -> impl Iterator<Item = &Arc<Signal>> {
         self.cancellation.iter().chain([&self.exit.requested])

@@ -26,15 +26,39 @@ use crate::{ClientBuilder, ErrorKind, Mutex};
 /// A value that processes share through Redis: the distributed counterpart of
 /// [`std::sync::Mutex<T>`].
 ///
+/// ```
+/// # let server = leasehold::testing::Server::start()?;
+/// # let client = server.client();
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Default, Deserialize, Serialize)]
+/// struct Stock {
+///     available: u32,
+/// }
+///
+/// let stock = client.shared_value::<Stock>("stock:tea");
+/// stock.set(&Stock { available: 3 })?;
+///
+/// let sold = stock.update(|stock| {
+///     let sold = stock.available.min(5);
+///     stock.available -= sold;
+///     sold
+/// })?;
+/// assert_eq!(sold, 3);
+/// assert_eq!(stock.get()?.available, 0);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
 /// [`update`](Self::update) acquires a lock, reads the value, calls your closure, writes the result
 /// and releases the lock. If a process stalls and loses the lock along the way, it gets an error
 /// instead of overwriting a newer value, because the read and the write are
-/// [fenced](crate::guide::fencing#data-in-redis).
+/// [fenced](crate::guide::writing#data-in-redis).
 ///
 /// An update takes two round trips: the value arrives with the lock, and the write releases it. A
 /// value of more than 16 KiB takes four, because it is read and written in transactions.
 ///
-/// To change several values at once, as in a transfer, use [`SharedValues`].
+/// To change several values at once, as in a transfer, use [`SharedValues`]. Do not nest
+/// updates, because the inner one commits even if the outer one fails.
 ///
 /// Unlike the mutex in `std`, this type takes a closure rather than returning a guard, because
 /// dropping a guard could not report a failed write.
@@ -77,8 +101,9 @@ use crate::{ClientBuilder, ErrorKind, Mutex};
 ///
 /// An operator or another program may write the key without the lock, for example to restock an
 /// integer with `INCRBY`, as long as that leaves JSON that parses as `T`. An update that has read the
-/// old value then writes nothing, and fails with [`ErrorKind::Changed`]. Repeat it, as the example of
-/// [`update`](Self::update) does, and it sees the new one.
+/// old value then writes nothing, and fails with [`ErrorKind::Changed`]. [Retry it](crate::guide::writing#retrying-a-write)
+/// a few times, and it sees the new one. If such writes never pause, it may never succeed, so make
+/// every change to that key with a [query](Client::query).
 ///
 /// A deletion counts as such a change. But if the value has a TTL that the update would keep, the
 /// update counts as having come just before, so it returns `Ok`, and the value stays deleted.
@@ -108,31 +133,6 @@ use crate::{ClientBuilder, ErrorKind, Mutex};
 /// To carry nested data that you do not parse, declare a field of the type `serde_json::Value`,
 /// which rounds a number that does not fit in 64 bits. A `Box<serde_json::value::RawValue>` does
 /// not, but Serde cannot read one inside a tagged, untagged or flattened type.
-///
-/// # Examples
-///
-/// ```
-/// # let server = leasehold::testing::Server::start()?;
-/// # let client = server.client();
-/// use serde::{Deserialize, Serialize};
-///
-/// #[derive(Default, Deserialize, Serialize)]
-/// struct Stock {
-///     available: u32,
-/// }
-///
-/// let stock = client.shared_value::<Stock>("stock:tea");
-/// stock.set(&Stock { available: 3 })?;
-///
-/// let sold = stock.update(|stock| {
-///     let sold = stock.available.min(5);
-///     stock.available -= sold;
-///     sold
-/// })?;
-/// assert_eq!(sold, 3);
-/// assert_eq!(stock.get()?.available, 0);
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
 pub struct SharedValue<T> {
     slot: Slot,
     marker: PhantomData<fn() -> T>,
@@ -265,20 +265,11 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///
     /// # Examples
     ///
-    /// A sale starts over a few times, in case an operator has restocked meanwhile:
-    ///
     /// ```
     /// # let server = leasehold::testing::Server::start()?;
     /// # let client = server.client();
     /// let stock = client.shared_value::<u32>("stock:tea");
-    /// let sell_one = |stock: &mut u32| stock.checked_sub(1).map(|left| *stock = left).is_some();
-    /// let mut retries = 0;
-    /// let is_sold = loop {
-    ///     match stock.update(sell_one) {
-    ///         Err(error) if error.is_retryable() && retries < 3 => retries += 1,
-    ///         result => break result?,
-    ///     }
-    /// };
+    /// let is_sold = stock.update(|stock| stock.checked_sub(1).map(|left| *stock = left).is_some())?;
     /// assert!(!is_sold);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```

@@ -16,52 +16,29 @@ use crate::wait::Wait;
 ///
 /// This is implemented for tuples of up to twelve handles, which may have different types, and for
 /// slices. They can be nested, as in `(&order, &items[..])`. A set has up to 64 values of one
-/// client, each only once, so merge repeated items first. On Cluster or behind a proxy, their names need the same hash tag.
+/// client, each only once, so merge repeated items first. On Cluster or behind a proxy, their names
+/// need the same hash tag.
 ///
 /// # Examples
 ///
-/// A transfer stores itself under its ID, so that it is safe to repeat. Do that a few times if
-/// `error.downcast_ref().is_some_and(leasehold::Error::may_start_over)`, as after an operator's credit:
+/// This reserves stock for an order. To move money, follow the
+/// [guide's recipe](crate::guide::writing#moving-money), which is also safe to retry.
 ///
 /// ```
 /// # let server = leasehold::testing::Server::start()?;
 /// # let client = server.client();
-/// use leasehold::{Client, SharedValues};
-/// use std::error::Error;
-/// use std::time::Duration;
+/// use leasehold::SharedValues;
 ///
-/// fn transfer(
-///     client: &Client,
-///     id: &str,
-///     from: &str,
-///     to: &str,
-///     cents: u64,
-/// ) -> Result<(), Box<dyn Error>> {
-///     let account = |name| client.shared_value::<u64>(format!("{{bank}}:account:{name}"));
-///     let request = Some((from.to_owned(), to.to_owned(), cents));
-///     let record = client
-///         .shared_value::<Option<(String, String, u64)>>(format!("{{bank}}:transfer:{id}"))
-///         .with_expiry(Duration::from_hours(7 * 24)); // Longer than anybody retries.
+/// let stock = client.shared_value::<u32>("{shop}:stock:tea");
+/// let cart = client.shared_value::<Vec<String>>("{shop}:cart:alice");
+/// stock.set(&3)?;
 ///
-///     (account(from), account(to), record).try_update(|(from, to, record)| {
-///         if *record == request {
-///             return Ok(()); // An earlier attempt has succeeded.
-///         } else if record.is_some() {
-///             return Err("another transfer has this ID".into());
-///         }
-///         *from = from.checked_sub(cents).ok_or("insufficient funds")?;
-///         *to = to.checked_add(cents).ok_or("balance too large")?;
-///         *record = request;
-///         Ok(())
-///     })
-/// }
-///
-/// let alice = client.shared_value::<u64>("{bank}:account:alice");
-/// let bob = client.shared_value::<u64>("{bank}:account:bob");
-/// alice.set(&100)?;
-/// transfer(&client, "order-1", "alice", "bob", 30)?;
-/// transfer(&client, "order-1", "alice", "bob", 30)?;
-/// assert_eq!((&alice, &bob).get()?, (70, 30));
+/// (&stock, &cart).try_update(|(stock, cart)| -> Result<(), Box<dyn std::error::Error>> {
+///     *stock = stock.checked_sub(1).ok_or("sold out")?;
+///     cart.push("tea".into());
+///     Ok(())
+/// })?;
+/// assert_eq!((&stock, &cart).get()?, (2, vec!["tea".to_owned()]));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///

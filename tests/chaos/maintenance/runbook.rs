@@ -10,7 +10,7 @@ use test_support::prelude::*;
 
 use super::servers::{Machine, Servers, Topology};
 
-const GUIDE: &str = include_str!("../../../src/guide/operations.md");
+const GUIDE: &str = include_str!("../../../src/guide/runbooks.md");
 const SENTINEL_DOWNTIME: Duration = secs(3);
 /// The reader supplies this function. Ours asks the test to do the work.
 const UPGRADE: &str = r#"upgrade() { echo "upgrade $1"; read -r _; }"#;

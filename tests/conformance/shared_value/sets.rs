@@ -34,6 +34,19 @@ fn assert_ends_with(accounts: &Accounts, expected: [i64; 3]) {
     assert!(accounts.iter().all(is_free));
 }
 
+#[test]
+fn simulated_lost_reply_follows_the_next_change() -> TestResult {
+    let server = ProxiedServer::start();
+    let client = client_with_long_timeouts(server.builder());
+    let accounts: Accounts = NAMES.map(|name| client.shared_value(name));
+    leasehold::testing::lose_next_reply(&client);
+    accounts.update(|_| {})?;
+    assert_err(pay(&accounts, || {}), ErrorKind::Indeterminate);
+    pay(&accounts, || {})?;
+    assert_ends_with(&accounts, [-4, 2, 2]);
+    Ok(())
+}
+
 #[apply(deployments)]
 fn values_of_several_types_change_together(servers: impl Topology) -> TestResult {
     let client = client_with_long_timeouts(servers.builder().namespace("shop"));

@@ -134,3 +134,63 @@ fn max_wait_names_the_busy_job_and_its_holder() -> TestResult {
     assert!(error.message().contains("stuck-uploader"), "{error}");
     Ok(())
 }
+
+#[test]
+fn running_item_of_a_cancelled_call_can_still_take_locks() -> TestResult {
+    let server = ProxiedServer::start();
+    let client = host(&server);
+    let token = CancellationToken::new();
+    let wait = Wait::default().cancelled_by(&token);
+    let result = batch(&client, 3).run_with(wait.clone(), |_, _| {
+        token.cancel();
+        client.semaphore("uploads", 1).acquire()?.release()
+    });
+    assert_err(result, Cancelled);
+
+    let calls = Calls::default();
+    let result = batch(&client, 3).run_with(wait, |&item, _| calls.succeed(item));
+    assert_err(result, Cancelled);
+    assert!(calls.in_order().is_empty());
+    assert_eq!(items_run_by(batch(&client, 3))?, [1, 2]);
+    Ok(())
+}
+
+#[test]
+fn token_of_a_call_interrupts_an_outage_and_a_wait_for_another_host() {
+    for requests in [is_read, is_acquire, is_poll] {
+        let server = ProxiedServer::start();
+        let _elsewhere = begin_elsewhere(&server, 0);
+        let client = host(&server);
+        let token = CancellationToken::new();
+        let wait = Wait::forever().cancelled_by(&token);
+        let outage = server.proxy.always(requests, Action::Reject);
+        let batch = thread::spawn(move || batch(&client, 2).run_with(wait, succeed));
+        assert!(outage.wait_hits(2, TIMEOUT));
+        token.cancel();
+        assert_err(join_thread(batch), Cancelled);
+    }
+}
+
+#[test]
+fn timeout_of_a_call_ends_only_its_waiting() {
+    let waits = [Wait::immediate(), ms(50).into(), Instant::now().into()];
+    for wait in waits {
+        let server = ProxiedServer::start();
+        let _elsewhere = begin_elsewhere(&server, 0);
+        let calls = Calls::default();
+        let result = batch(&host(&server), 3).run_with(wait, |&item, _| calls.succeed(item));
+        assert_eq!(assert_err(result, TimedOut).name(), Some("item:0"));
+        assert_eq!(calls.in_order(), [1, 2]);
+    }
+}
+
+#[test]
+fn timeout_of_a_call_ends_an_outage() {
+    for requests in [is_read, is_acquire] {
+        let server = ProxiedServer::start();
+        let client = host(&server);
+        server.proxy.always(requests, Action::Reject);
+        let batch = thread::spawn(move || batch(&client, 1).run_with(ms(50), succeed));
+        assert_err(join_thread(batch), Unavailable);
+    }
+}

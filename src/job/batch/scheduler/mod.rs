@@ -15,7 +15,7 @@ use super::reader::{CHUNK_LEN, POLL_DEPTH, Polled, Stored};
 use super::supply::{Refill, Supply};
 use crate::protocol::{Demand, Portion};
 use crate::timing::LONG_WAIT;
-use crate::wait::Outages;
+use crate::wait::{Outages, Wait};
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -72,6 +72,13 @@ struct Poll {
     available: Vec<usize>,
 }
 
+/// What limits the wait for other hosts. A timeout counts from the last progress.
+#[derive(Default)]
+pub(super) struct Patience {
+    pub(super) wait: Wait,
+    pub(super) max_wait: Option<Duration>,
+}
+
 /// The states of all items.
 ///
 /// Each item is in exactly one of these states. Each state has a field of the same name.
@@ -86,7 +93,7 @@ struct Poll {
 pub(super) struct Scheduler {
     threads: usize,
     retry_delays: Vec<Duration>,
-    max_wait: Option<Duration>,
+    patience: Patience,
 
     open: BTreeSet<usize>,
     submitted: usize,
@@ -123,13 +130,13 @@ impl Scheduler {
         len: usize,
         threads: usize,
         retry_delays: Vec<Duration>,
-        max_wait: Option<Duration>,
+        patience: Patience,
         now: Instant,
     ) -> Self {
         Self {
             threads,
             retry_delays,
-            max_wait,
+            patience,
             open: (0..len).collect(),
             submitted: 0,
             delayed: BTreeSet::new(),
@@ -296,7 +303,9 @@ impl Scheduler {
         };
         // The wait counts only up to the last poll, because items may have completed since then.
         let waited = self.last_poll.saturating_duration_since(self.last_progress);
-        if self.max_wait.is_some_and(|max| waited > max) {
+        let Patience { wait, max_wait } = &self.patience;
+        let deadline = wait.deadline(self.last_progress, *max_wait);
+        if !waited.is_zero() && deadline.is_some_and(|at| self.last_poll > at) {
             return Some(Action::TimeOut { index, waited });
         }
         if waited >= LONG_WAIT && !self.is_wait_logged {
