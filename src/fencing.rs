@@ -9,7 +9,7 @@ use std::str::FromStr;
 /// A holder can be paused, lose its lock, and then overwrite the work of the next holder. A fencing
 /// token lets your database reject that late write. Before you read a row, save your token in it,
 /// unless it already has a larger one. Then write only if the row still has your token. [Fence your
-/// writes](crate::guide::writing#fencing) shows how to do this in SQL.
+/// writes](crate::guide::writing#data-in-another-database) shows how to do this in SQL.
 ///
 /// A token always fits in an `i64`, so you can store it in a `BIGINT` column. Only tokens of the
 /// same lock are comparable.
@@ -42,16 +42,17 @@ use std::str::FromStr;
 /// COMMIT;
 /// ```
 ///
-/// If either update matches no row, roll back and stop. The second update also makes a newer holder's
-/// claim wait until you commit.
+/// If either update matches no row, roll back and stop. The second update also makes a newer
+/// holder's claim wait until you commit.
 ///
 /// # MySQL
 ///
-/// In MySQL, make `name` a `VARBINARY(1024)`, write `INSERT IGNORE`, and omit the `ON CONFLICT` clause.
+/// In MySQL, make `name` a `VARBINARY(1024)`, write `INSERT IGNORE`, and omit the `ON CONFLICT`
+/// clause.
 ///
-/// MySQL also reports how many rows an update *changed* rather than matched, so one that leaves a row
-/// as it was looks like a rejection. You must therefore connect with the flag `CLIENT_FOUND_ROWS`. In
-/// the `mysql` crate, pass it to `OptsBuilder::additional_capabilities`.
+/// MySQL also reports how many rows an update *changed* rather than matched, so one that leaves a
+/// row as it was looks like a rejection. You must therefore connect with the flag
+/// `CLIENT_FOUND_ROWS`. In the `mysql` crate, pass it to `OptsBuilder::additional_capabilities`.
 ///
 /// # When a token can decrease
 ///

@@ -65,8 +65,8 @@ impl Stock {
         Ok(Self { plans, counts })
     }
 
-    /// Fails unless each item's count has changed by exactly its sales, which implies that transfers
-    /// have kept the sum.
+    /// Fails unless each item's count has changed by exactly its sales, which implies that
+    /// transfers have kept the sum.
     pub(crate) fn verify(mut self, server: &mut Connection, history: &History) -> Result<()> {
         for sample in &history.samples {
             let items = sample.target(&self.plans).names();

@@ -46,7 +46,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// Further cleanups are dropped, and their leases expire.
 const MAX_PENDING: usize = 16_384;
 /// The most cleanups in one bundle, which the server should finish within [`REQUEST_TIMEOUT`].
-const MAX_PIPELINE: usize = 256;
+const MAX_BUNDLE: usize = 256;
 
 /// Where a worker sends its commands: a whole deployment, or one Redlock node.
 pub(crate) trait CleanupTarget: Send + Sync + 'static {
@@ -234,7 +234,7 @@ impl BackgroundWorker {
 
     /// Sends the cleanups that are `due` on one node, and returns those that must be sent again.
     ///
-    /// One cleanup goes first, which shows that the node works. The others follow in pipelines.
+    /// One cleanup goes first, which shows that the node works. The others follow in bundles.
     fn send_all(&self, mut due: VecDeque<Pending>) -> Vec<Pending> {
         let mut later = Vec::new();
         let mut depth = 1;
@@ -263,7 +263,7 @@ impl BackgroundWorker {
                         break 'round;
                     }
                 }
-                depth = if result.is_ok() { MAX_PIPELINE } else { 1 };
+                depth = if result.is_ok() { MAX_BUNDLE } else { 1 };
             }
         }
         later.extend(due);

@@ -123,9 +123,9 @@ impl JobRun {
     /// characters become spaces.
     ///
     /// Keep secrets out of it, because their removal is best effort. An HTTP URL keeps only its
-    /// scheme and host. Any other URL loses its credentials, and whatever follows `?`, `#` or `;`. A
-    /// setting such as `password=…` or `token=…` loses its value, and what follows if that could be
-    /// part of it.
+    /// scheme and host. Any other URL loses its credentials, and whatever follows `?`, `#` or `;`.
+    /// A setting such as `password=…` or `token=…` loses its value, and what follows if that could
+    /// be part of it.
     ///
     /// The next run's [`predecessor`](Self::predecessor) is [`Abandoned`](Predecessor::Abandoned),
     /// so that it can repair the work. If this run's own predecessor was not clean, the next run

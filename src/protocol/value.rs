@@ -21,8 +21,8 @@ use crate::transport::{Command, Invocation, KeyGroup, Policy, Scope};
 
 /// The longest value that passes through a script. `value/store.lua` must agree.
 pub(crate) const MAX_INLINE_LEN: usize = 16 << 10;
-/// The most that one update compares, because hashing blocks the server. `value/store_long.lua` must
-/// agree.
+/// The most that one update compares, because hashing blocks the server. `value/store_long.lua`
+/// must agree.
 pub(crate) const MAX_UPDATE_LEN: usize = 64 << 20;
 /// How much of a value tells it from a mutex, whose own is always shorter.
 pub(crate) const MUTEX_PREFIX_LEN: usize = 64;
@@ -85,8 +85,8 @@ impl Expected {
         Error::new(ErrorKind::Changed, message)
     }
 
-    /// Returns what a script compares with, which saves sending the old value back. No value has the
-    /// empty digest.
+    /// Returns what a script compares with, which saves sending the old value back. No value has
+    /// the empty digest.
     fn digest(&self) -> String {
         let sha1 = |data: &Arc<Vec<u8>>| sha1_smol::Sha1::from(&**data).digest().to_string();
         self.data.as_ref().map(sha1).unwrap_or_default()

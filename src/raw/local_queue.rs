@@ -273,7 +273,7 @@ impl Position {
         }
     }
 
-    /// Leaves the queue. Returns the turn if the lock itself was handed off in the meantime.
+    /// Leaves the queue. Returns the clearance if the lock itself was handed off in the meantime.
     pub(super) fn leave(self) -> Option<Clearance> {
         if let Some(queue) = self.queues.0.lock().get_mut(&self.key) {
             queue

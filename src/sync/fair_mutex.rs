@@ -21,8 +21,8 @@ use crate::wait::Wait;
 /// ahead of other processes. Use a `FairMutex` if every thread must wait its turn.
 ///
 /// In all other respects, this type behaves like a [`Mutex`], and it can also be
-/// [lost](crate::guide::writing#fencing) while held. A `FairMutex` and a `Mutex` with the same name are the
-/// same lock.
+/// [lost](crate::guide::writing#fencing) while held. A `FairMutex` and a `Mutex` with the same name
+/// are the same lock.
 ///
 /// # Fairness
 ///

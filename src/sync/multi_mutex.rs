@@ -370,8 +370,8 @@ impl MultiMutexGuard {
 
     /// Releases all mutexes and records that no work was done under them.
     ///
-    /// Use this after you have only read, as for a sum of accounts. A normal release would erase the
-    /// report of a writer that has crashed. See [`MutexGuard::release_unused`].
+    /// Use this after you have only read, as for a sum of accounts. A normal release would erase
+    /// the report of a writer that has crashed. See [`MutexGuard::release_unused`].
     ///
     /// # Errors
     ///

@@ -20,8 +20,8 @@ use crate::{ErrorKind, Mutex, MutexGuard};
 /// become available again after its TTL. In a service, call [`Client::exit`] on `SIGTERM`, so that
 /// a deploy does not tie up permits for that long.
 ///
-/// Like any lock, a permit can be [lost](crate::guide::writing#fencing) while held. It cannot protect writes
-/// with a fencing token, because several holders run concurrently.
+/// Like any lock, a permit can be [lost](crate::guide::writing#fencing) while held. It cannot
+/// protect writes with a fencing token, because several holders run concurrently.
 ///
 /// A `Semaphore` and a [`Mutex`] with the same name are separate locks. On Redlock, this type is
 /// not supported, and its operations fail with [`ErrorKind::Unsupported`].

@@ -83,7 +83,7 @@ impl Budget {
 
     /// Returns a budget of the same length that starts now.
     ///
-    /// This is for the replies to a pipeline of reads, which on a slow link may never all fit into
+    /// This is for the replies to a bundle of reads, which on a slow link may never all fit into
     /// one budget. The times do not add up on a frozen server, if the caller stops at a timeout.
     pub(crate) fn restarted(self) -> Self {
         let deadline = Instant::now() + self.length();

@@ -63,7 +63,8 @@ pub(crate) trait Watched {
     /// has stalled and may have been replaced.
     fn is_durable(&self) -> bool;
 
-    /// Whether the only command is a script of ours, which fails before its first write or not at all.
+    /// Whether the only command is a script of ours, which fails before its first write or not at
+    /// all.
     fn is_all_or_nothing(&self) -> bool;
 
     /// Whether a command can fail after it has written, and with any error, as a script can.

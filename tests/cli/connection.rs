@@ -240,7 +240,7 @@ fn ca_certificate_on_the_server_requires_insecure() {
     cli.fails("list", 64, "LEASEHOLD_INSECURE");
 }
 
-/// The deployment guide recommends this kind of certificate.
+/// `tls_roots` recommends this kind of certificate.
 #[test]
 fn self_signed_end_entity_certificate_is_accepted() {
     let (cli, ca) = with_certificates();

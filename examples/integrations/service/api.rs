@@ -5,12 +5,11 @@ use std::time::Duration;
 use leasehold::{Client, ErrorKind, LockOptions, Result, redis};
 use percent_encoding::percent_decode_str;
 
+use crate::http::Answer;
 use crate::transfer::{Outcome, Transfer, account, transfer};
 
 /// How long a read waits for Redis.
 const MAX_WAIT: Duration = Duration::from_secs(2);
-
-pub(crate) type Answer = (u16, String);
 
 pub(crate) fn answer(client: &Client, method: &str, path: &str) -> Answer {
     // `o:3` and `o%3A3` are the same ID, so they must get the same key.
@@ -25,7 +24,8 @@ pub(crate) fn answer(client: &Client, method: &str, path: &str) -> Answer {
     };
     match result {
         Ok(answer) => answer,
-        Err(error) if error.kind() == ErrorKind::InvalidName => (400, error.to_string()),
+        Err(error) if error.kind() == ErrorKind::InvalidName => (400, "reserved name".into()),
+        Err(error) if error.kind() == ErrorKind::Cancelled => (503, "shutting down".into()),
         Err(error) if error.may_start_over() => (503, error.to_string()),
         Err(error) => (500, error.to_string()),
     }

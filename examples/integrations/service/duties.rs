@@ -27,7 +27,7 @@ pub(crate) fn lead(client: &Client, address: &str, shutdown: &CancellationToken)
     // Others find the leader's address with `inspect`.
     let options = LockOptions::new().fixed_lease(TERM).label(address);
     let election = client.mutex("leader").with_options(options);
-    let guard = election.lock_with(Wait::forever().cancelled_by(shutdown))?;
+    let guard = election.lock_with(Wait::forever())?;
     while !shutdown.is_cancelled() {
         guard.lease().extend(TERM)?;
         println!("sending reminders"); // Your work goes here. Make it safe to repeat.
@@ -45,7 +45,7 @@ pub(crate) fn report_tonight(client: &Client, shutdown: &CancellationToken) -> R
     let job = client.job("report").every_with_offset(24 * HOUR, 3 * HOUR); // 03:00 UTC
     let job = job.with_options(LockOptions::new().max_hold(HOUR));
     let next = job.next_occurrence()?.expect("the job has a schedule");
-    let result = job.run_with(Wait::default().cancelled_by(shutdown), |run| {
+    let result = job.run(|run| {
         println!("building the report"); // Your work goes here. If it fails, another host tries.
         run.check()
     });

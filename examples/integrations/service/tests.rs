@@ -5,7 +5,6 @@ use std::io::{self, BufRead, BufReader, Lines, Write};
 use std::net::TcpStream;
 use std::process::{self, ChildStdout, Command, ExitStatus, Stdio};
 
-use leasehold::testing::Port;
 use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 use test_support::prelude::*;
 
@@ -14,28 +13,24 @@ struct Service {
     process: process::Child,
     output: Lines<BufReader<ChildStdout>>,
     address: String,
-    _port: Port,
 }
 
 impl Service {
     fn start(url: &str) -> Self {
-        let port = Port::reserve().unwrap();
-        let address = format!("127.0.0.1:{}", port.number());
         let mut command = Command::new("/bin/sh");
         command
             .args(["-c", r#"ulimit -n 1024 && exec "$@""#, "sh"])
-            .args([env!("CARGO_BIN_EXE_service"), &address])
+            .args([env!("CARGO_BIN_EXE_service"), "127.0.0.1:0"])
             .env_clear()
             .env("LEASEHOLD_URL", url);
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut service = Self {
             output: BufReader::new(process.stdout.take().unwrap()).lines(),
             process,
-            address,
-            _port: port,
+            address: String::new(),
         };
         let greeting = service.output.next().unwrap().unwrap();
-        assert!(greeting.starts_with("listening on"), "{greeting}");
+        service.address = greeting.replace("listening on ", "");
         service
     }
 
@@ -70,7 +65,7 @@ fn request(address: &str, line: &str) -> String {
     let exchange = || {
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(3 * TIMEOUT))?;
-        let request = format!("{line} HTTP/1.1\r\nHost: bank\r\nConnection: close\r\n\r\n");
+        let request = format!("{line} HTTP/1.1\r\nHost: bank\r\n\r\n");
         stream.write_all(request.as_bytes())?;
         io::read_to_string(stream)
     };
@@ -99,6 +94,14 @@ fn bank() -> ProxiedServer {
 
 fn is_commit(request: &Request) -> bool {
     request.runs("value/store")
+}
+
+/// Matches every request from the first commit on.
+fn from_the_commit() -> impl Matcher {
+    let has_begun = AtomicBool::new(false);
+    move |request: &Request| {
+        has_begun.fetch_or(is_commit(request), Ordering::SeqCst) || is_commit(request)
+    }
 }
 
 fn transfers(server: &ProxiedServer) -> usize {
@@ -149,6 +152,41 @@ fn id_stands_for_one_transfer_however_it_is_spelled() {
     assert_eq!(call("GET /balances/alice,bob,carol"), "200 [999, 1, 0]");
 }
 
+#[test]
+fn only_one_of_several_simultaneous_transfers_gets_an_id() {
+    let server = bank();
+    let service = Service::start(&server.proxy.url());
+    server.query::<()>("SET {bank}:balance:carol 1000");
+    let call = |line| settle(|| service.address.clone(), line);
+    let mut answers = thread::scope(|scope| {
+        let lines = [
+            "POST /transfers/1/alice/bob/1",
+            "POST /transfers/1/carol/dave/1",
+        ];
+        let calls = lines.map(|line| scope.spawn(move || call(line)));
+        calls.map(|call| call.join().unwrap())
+    });
+    answers.sort();
+    assert_eq!(answers, ["200 done", "409 another transfer has this ID"]);
+}
+
+#[test]
+fn shutdown_answers_a_request_that_waits_for_its_account() -> TestResult {
+    let server = bank();
+    let service = Service::start(&server.proxy.url());
+    let address = service.address.clone();
+    let alice = server.direct_client().shared_value("{bank}:balance:alice");
+    let answer = alice.update(|_: &mut u64| {
+        let asks = server.watch(|request: &Request| request.contains("balance:alice"));
+        let call = thread::spawn(move || request(&address, "POST /transfers/1/alice/bob/1"));
+        assert!(asks.wait_hit(TIMEOUT));
+        service.stop();
+        join_thread(call)
+    })?;
+    assert_eq!(answer, "503 shutting down");
+    Ok(())
+}
+
 /// Sends 50 requests a second for `duration`, and returns the answers.
 fn flood(address: &str, duration: Duration) -> Vec<String> {
     let start = Instant::now();
@@ -169,7 +207,7 @@ fn flood(address: &str, duration: Duration) -> Vec<String> {
 /// The server hangs for the first half of the outage, and refuses connections for the second.
 #[test]
 #[ignore = "takes over two minutes"]
-fn serial_service_answers_throughout_a_long_outage() -> TestResult {
+fn serial_quiet_service_answers_throughout_a_long_outage() -> TestResult {
     let server = Server::start()?;
     let service = Service::start(&server.url());
     let call = |line| settle(|| service.address.clone(), line);
@@ -220,8 +258,7 @@ fn interrupt_a_holder(signal: Signal) -> ExitStatus {
     let server = bank();
     let mut stuck = Service::start(&server.proxy.url());
     let healthy = Service::start(&server.server.url());
-    // The holder repeats its lost write for longer than a shutdown waits.
-    let hang = server.proxy.always(is_commit, Action::DropRequest);
+    let hang = server.proxy.always(from_the_commit(), Action::DropRequest);
     let address = stuck.address.clone();
     thread::spawn(move || request(&address, "POST /transfers/stuck/alice/bob/1"));
     assert!(hang.wait_hit(TIMEOUT));
@@ -259,7 +296,7 @@ fn request_that_arrives_during_a_shutdown_may_be_repeated() {
     let service = Service::start(&server.proxy.url());
     let address = service.address.clone();
     // A holder that hangs keeps the process alive after the signal.
-    let hang = server.proxy.always(is_commit, Action::DropRequest);
+    let hang = server.proxy.always(from_the_commit(), Action::DropRequest);
     thread::spawn(move || request(&address, "POST /transfers/stuck/alice/bob/1"));
     assert!(hang.wait_hit(TIMEOUT));
 

@@ -20,6 +20,8 @@ pub enum Outcome {
 
 /// How long a crashed process blocks its accounts.
 const TTL: Duration = Duration::from_secs(5);
+/// How long each attempt waits for the locks.
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn account(client: &Client, name: &str) -> SharedValue<u64> {
     let name = format!("{{bank}}:balance:{name}");
@@ -34,7 +36,7 @@ pub fn transfer(client: &Client, id: &str, request: &Transfer) -> Result<Outcome
         .with_expiry(Duration::from_hours(7 * 24))
         .with_ttl(TTL);
     let attempt = || {
-        (&from, &to, &record).update_with(Duration::from_secs(2), |(from, to, record)| {
+        (&from, &to, &record).update_with(TIMEOUT, |(from, to, record)| {
             let (first, outcome) =
                 record.get_or_insert_with(|| (request.clone(), pay(from, to, request.cents)));
             if first == request {

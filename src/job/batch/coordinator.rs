@@ -7,7 +7,7 @@ use std::{panic, thread};
 use crossbeam_channel::{Receiver, unbounded};
 
 use super::reader::{Reader, Stored};
-use super::scheduler::{Action, Outcome, Patience, Scheduler};
+use super::scheduler::{Action, IdleLimit, Outcome, Scheduler};
 use super::worker::{Report, Work, Workers};
 use crate::error::{Error, ErrorKind, Result};
 use crate::job::Job;
@@ -39,7 +39,7 @@ impl<'a> Coordinator<'a> {
         on_progress: Box<dyn FnMut(u64) + 'a>,
     ) -> Result<Self> {
         let max_wait = jobs[0].raw.client.settings.max_wait;
-        let patience = Patience {
+        let idle_limit = IdleLimit {
             wait: wait.clone(),
             max_wait,
         };
@@ -47,7 +47,13 @@ impl<'a> Coordinator<'a> {
             jobs,
             threads,
             wait,
-            scheduler: Scheduler::new(jobs.len(), threads, retry_delays, patience, Instant::now()),
+            scheduler: Scheduler::new(
+                jobs.len(),
+                threads,
+                retry_delays,
+                idle_limit,
+                Instant::now(),
+            ),
             reader: Reader::new(jobs, wait.clone())?,
             on_progress,
             last_progress: None,

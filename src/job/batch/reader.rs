@@ -72,14 +72,14 @@ impl<'a> Reader<'a> {
     pub(super) fn make_contact(&mut self) -> Result<()> {
         if self.jobs.len() > CHUNK_LEN {
             let chunk: Vec<usize> = (0..CHUNK_LEN).collect();
-            self.in_pipelines(&chunk, POLL_DEPTH, Self::check_once)?;
+            self.in_bundles(&chunk, POLL_DEPTH, Self::check_once)?;
         }
         Ok(())
     }
 
     /// Fetches all that Redis has for each of the items, with a script for each.
     pub(super) fn read(&mut self, indexes: &[usize]) -> Result<Vec<(usize, Stored)>> {
-        self.in_pipelines(indexes, PIPELINE_DEPTH, Self::read_once)
+        self.in_bundles(indexes, PIPELINE_DEPTH, Self::read_once)
     }
 
     /// Finds out which of the items have completed and, `with_locks`, which others are available.
@@ -88,11 +88,11 @@ impl<'a> Reader<'a> {
         indexes: &[usize],
         with_locks: bool,
     ) -> Result<Vec<(usize, Polled)>> {
-        let mut items = self.in_pipelines(indexes, POLL_DEPTH, Self::poll_completions)?;
+        let mut items = self.in_bundles(indexes, POLL_DEPTH, Self::poll_completions)?;
         if with_locks {
             let unfinished = items.extract_if(.., |(_, polled)| *polled == Polled::Unfinished);
             let unfinished: Vec<usize> = unfinished.map(|(index, _)| index).collect();
-            items.extend(self.in_pipelines(&unfinished, POLL_DEPTH, Self::poll_locks)?);
+            items.extend(self.in_bundles(&unfinished, POLL_DEPTH, Self::poll_locks)?);
         }
         Ok(items)
     }
@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
     pub(super) fn find_unfinished(&mut self) -> Result<Vec<usize>> {
         let all: Vec<usize> = (0..self.jobs.len()).collect();
         let items = self
-            .in_pipelines(&all, POLL_DEPTH, Self::check_once)?
+            .in_bundles(&all, POLL_DEPTH, Self::check_once)?
             .into_iter();
         let unfinished = items.filter(|&(_, has_completed)| !has_completed);
         Ok(unfinished.map(|(index, _)| index).collect())
@@ -122,18 +122,18 @@ impl<'a> Reader<'a> {
     }
 
     /// Calls `request` with up to `depth` items at a time, and retries during an outage.
-    fn in_pipelines<T>(
+    fn in_bundles<T>(
         &mut self,
         indexes: &[usize],
         depth: usize,
         request: impl Fn(&Self, &[usize], Budget) -> Result<Vec<T>>,
     ) -> Result<Vec<(usize, T)>> {
         let mut items = Vec::with_capacity(indexes.len());
-        for pipelined in indexes.chunks(depth) {
-            // Unlike `RawLock::retry`, this notices a cancellation between two pipelines.
-            let attempt = |budget| request(self, pipelined, budget).map(Some);
-            let results = self.jobs[pipelined[0]].raw.poll(&self.wait, attempt)?;
-            items.extend(pipelined.iter().copied().zip(results));
+        for bundled in indexes.chunks(depth) {
+            // Unlike `RawLock::retry`, this notices a cancellation between two bundles.
+            let attempt = |budget| request(self, bundled, budget).map(Some);
+            let results = self.jobs[bundled[0]].raw.poll(&self.wait, attempt)?;
+            items.extend(bundled.iter().copied().zip(results));
             // The server has replied, so its address is right, and it is worth waiting for.
             self.wait.outages = Outages::Unlimited;
         }

@@ -94,7 +94,8 @@ impl RawMultiGuard {
                             return all.add(acquisition, clearance.head, &requests, call);
                         }
                         // After a wait, even a single mutex goes through the multiplexer, which the
-                        // polls have kept busy. A pooled connection has been idle, and may need a `PING`.
+                        // polls have kept busy. A pooled connection has been idle, and may need a
+                        // `PING`.
                         let bundle = if waits && held > 0 {
                             Bundle::eager()
                         } else {
@@ -107,8 +108,8 @@ impl RawMultiGuard {
                         })
                     });
                 // The loss of an earlier lock cancels the wait. The caller needs to hear of the
-                // loss, rather than of a cancellation that it never asked for. A plain `check` would
-                // wait for an exit, which in turn waits for this call.
+                // loss, rather than of a cancellation that it never asked for. A plain `check`
+                // would wait for an exit, which in turn waits for this call.
                 let check = all.leases.iter().try_for_each(Lease::check_promptly);
                 if let Err(error) = check.and(result) {
                     let request = &requests[all.guards.len().min(locks.len() - 1)];
@@ -206,7 +207,7 @@ impl Drop for RawMultiGuard {
     }
 }
 
-/// Returns the mutexes of the next round, and the turn at the last of them.
+/// Returns the mutexes of the next round, and the clearance for the last of them.
 ///
 /// If the last of `next` `is_queued` and its local queue is in use, it is left to a later round,
 /// unless it is the only one. Likewise, a round that has to wait for an earlier one drops it.
@@ -218,12 +219,10 @@ fn take_clearance<'a>(
     match next {
         [last] if is_queued => Ok((next, wait_for_clearance(last, call)?)),
         [earlier @ .., last] if is_queued => {
-            let clearance = call.client.local_queues.try_enter(&last.keys.lock);
-            Ok(
-                clearance.map_or((earlier, Clearance::unqueued()), |clearance| {
-                    (next, clearance)
-                }),
-            )
+            match call.client.local_queues.try_enter(&last.keys.lock) {
+                Some(clearance) => Ok((next, clearance)),
+                None => Ok((earlier, Clearance::unqueued())),
+            }
         }
         _ => Ok((next, Clearance::unqueued())),
     }

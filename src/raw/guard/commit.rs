@@ -48,8 +48,8 @@ pub(crate) fn transaction<T: FromRedisValue>(leases: &[&Lease], pipeline: &Pipel
     transaction_with(leases, pipeline, false)
 }
 
-/// Like [`transaction`], for one of our own scripts. Its errors show that it has written nothing, so
-/// a full server or a demoted primary is an outage like any other.
+/// Like [`transaction`], for one of our own scripts. Its errors show that it has written nothing,
+/// so a full server or a demoted primary is an outage like any other.
 #[cfg(feature = "serde")]
 pub(crate) fn script_transaction<T: FromRedisValue>(
     leases: &[&Lease],

@@ -1,7 +1,7 @@
 //! A release that writes shared values in the same script.
 //!
-//! Each watchdog is joined before each attempt, as for any release. But the lease ends only once the
-//! script has a result, because a retry may still need it:
+//! Each watchdog is joined before each attempt, as for any release. But the lease ends only once
+//! the script has a result, because a retry may still need it:
 //!
 //! | The attempts so far | Until the next one | Retried for |
 //! |---|---|---|
@@ -75,8 +75,8 @@ impl ValueGuard {
         guards.map(RawGuard::lease).collect()
     }
 
-    /// Returns each value, if it has come with its lock. Fails if that of the anchor is already known
-    /// not to have been stored.
+    /// Returns each value, if it has come with its lock. Fails if that of the anchor is already
+    /// known not to have been stored.
     pub(crate) fn take_readings(&mut self) -> Result<Vec<Option<Reading>>> {
         if self.anchor.turn.pending_place().is_none() {
             self.catch_up()?;
@@ -152,7 +152,8 @@ impl ValueGuard {
     }
 
     /// Applies `writes`, which has one for each lock, if all values are as expected. Releases the
-    /// locks, or hands the anchor off with its `next` value. Returns whether a deleted value existed.
+    /// locks, or hands the anchor off with its `next` value. Returns whether a deleted value
+    /// existed.
     pub(crate) fn store(mut self, writes: Vec<Write>, next: Option<Reading>) -> Result<bool> {
         let lease = self.anchor.lease.clone();
         let mut command = Store {
@@ -412,7 +413,8 @@ impl RawGuard {
     /// Ends the lease, whose lock the script has released or a later thread holds.
     ///
     /// The lock was held until then, but the reply may have waited for replicas past the deadline.
-    /// Moving that avoids the report of a loss. It is safe because nothing uses the lease any longer.
+    /// Moving that avoids the report of a loss. It is safe because nothing uses the lease any
+    /// longer.
     fn conclude_release(&mut self) {
         let state = &self.lease.state;
         let now = state.context.clock.now();

@@ -58,7 +58,8 @@ pub(crate) struct LeaseContext {
 }
 
 impl LeaseContext {
-    /// Returns the failure that replaces the reply to a committed write, if a test has asked for one.
+    /// Returns the failure that replaces the reply to a committed write, if a test has asked for
+    /// one.
     pub(in crate::raw) fn take_lost_reply(&self) -> Option<Failure> {
         if !cfg!(feature = "testing") || !self.loses_next_reply.swap(false, Ordering::Relaxed) {
             return None;

@@ -52,7 +52,7 @@ use crate::{ClientBuilder, ErrorKind, Mutex};
 /// [`update`](Self::update) acquires a lock, reads the value, calls your closure, writes the result
 /// and releases the lock. If a process stalls and loses the lock along the way, it gets an error
 /// instead of overwriting a newer value, because the read and the write are
-/// [fenced](crate::guide::writing#data-in-redis).
+/// [fenced](crate::guide::writing#fencing).
 ///
 /// An update takes two round trips: the value arrives with the lock, and the write releases it. A
 /// value of more than 16 KiB takes four, because it is read and written in transactions.
@@ -101,9 +101,10 @@ use crate::{ClientBuilder, ErrorKind, Mutex};
 ///
 /// An operator or another program may write the key without the lock, for example to restock an
 /// integer with `INCRBY`, as long as that leaves JSON that parses as `T`. An update that has read the
-/// old value then writes nothing, and fails with [`ErrorKind::Changed`]. [Retry it](crate::guide::writing#retrying-a-write)
-/// a few times, and it sees the new one. If such writes never pause, it may never succeed, so make
-/// every change to that key with a [query](Client::query).
+/// old value then writes nothing, and fails with [`ErrorKind::Changed`]. [Retry
+/// it](crate::guide::writing#retrying-a-write) a few times, and it sees the new one. If such writes
+/// never pause, it may never succeed, so make every change to that key with a
+/// [query](Client::query).
 ///
 /// A deletion counts as such a change. But if the value has a TTL that the update would keep, the
 /// update counts as having come just before, so it returns `Ok`, and the value stays deleted.
@@ -119,9 +120,10 @@ use crate::{ClientBuilder, ErrorKind, Mutex};
 /// If such a field or variant lies deeper, or is the key of a map, the update fails with
 /// [`ErrorKind::InvalidData`] before it calls your closure.
 ///
-/// Serde does not say what it ignores, so an update infers that from how `T` reacts to changed JSON.
-/// A field with both `skip_deserializing` and `skip_serializing_if` then looks like one that `T`
-/// lacks. A nested stand-in goes unnoticed if it is a number, or if `skip_serializing_if` omits it.
+/// Serde does not say what it ignores, so an update infers that from how `T` reacts to changed
+/// JSON. A field with both `skip_deserializing` and `skip_serializing_if` then looks like one that
+/// `T` lacks. A nested stand-in goes unnoticed if it is a number, or if `skip_serializing_if` omits
+/// it.
 ///
 /// | To | Do this |
 /// |---|---|
@@ -158,8 +160,8 @@ impl<T> SharedValue<T> {
         self
     }
 
-    /// Sets the TTL of the lock, which bounds how long a crashed update blocks the next one. To make
-    /// the value itself expire, use [`with_expiry`](Self::with_expiry).
+    /// Sets the TTL of the lock, which bounds how long a crashed update blocks the next one. To
+    /// make the value itself expire, use [`with_expiry`](Self::with_expiry).
     ///
     /// This is a shorthand for [`LockOptions::ttl`], which describes the default and the limits.
     #[must_use]
@@ -250,8 +252,8 @@ impl<T: Serialize + DeserializeOwned + Default> SharedValue<T> {
     ///   update.
     /// - [`ErrorKind::Changed`] if [another writer](Self#other-writers) has changed the value, or
     ///   an earlier update of the same [turn](Self#a-hot-value) has failed.
-    /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or has a nested field or variant
-    ///   that `T` [lacks](Self#changing-the-type).
+    /// - [`ErrorKind::InvalidData`] if the stored JSON is not a `T`, or has a nested field or
+    ///   variant that `T` [lacks](Self#changing-the-type).
     /// - [`ErrorKind::InvalidData`] if the value is [too large or too deep](Self#storage). One
     ///   with more than 512 levels is leaked, because dropping it could overflow the stack.
     /// - [`ErrorKind::InvalidData`] if the new value could not be read back from JSON. For example,

@@ -158,8 +158,8 @@ pub(super) fn lock(slots: &[&Slot], max_len: usize, wait: &Wait) -> Result<Value
             check(&slot.key)?;
             let _ = slot.is_beside_lock.set(());
         }
-        // The store goes to the anchor's server, where it could not tell this from a lost lock. Even
-        // equal hash tags prove nothing, because the proxy may ignore them.
+        // The store goes to the anchor's server, where it could not tell this from a lost lock.
+        // Even equal hash tags prove nothing, because the proxy may ignore them.
         if index > 0 {
             check(&slots[0].key)?;
         }

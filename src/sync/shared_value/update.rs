@@ -1,8 +1,8 @@
 //! One update, of any number of values.
 //!
-//! The locks are taken from the longest key to the shortest, and the last value is the *anchor*. Only
-//! its lock goes through the local queue, and it carries the turn and the receipt, as a single value
-//! does. The others add conditions, writes and releases to its store.
+//! The locks are taken from the longest key to the shortest, and the last value is the *anchor*.
+//! Only its lock goes through the local queue, and it carries the turn and the receipt, as a single
+//! value does. The others add conditions, writes and releases to its store.
 //!
 //! Every list in this file begins with the anchor, except those that the caller sees.
 
@@ -74,8 +74,8 @@ pub(super) fn update<R, E: From<Error>>(
     result
 }
 
-/// Returns the positions of `slots`, from that of the anchor to that of the first lock. Fails unless
-/// they can be used together.
+/// Returns the positions of `slots`, from that of the anchor to that of the first lock. Fails
+/// unless they can be used together.
 ///
 /// This order is part of the stored format, because processes that disagreed on it could deadlock.
 pub(super) fn sort(slots: &[&Slot]) -> Result<Vec<usize>> {

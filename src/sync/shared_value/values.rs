@@ -54,8 +54,8 @@ use crate::wait::Wait;
 /// [indeterminate](Error::is_indeterminate).
 ///
 /// The locks are taken in the same order everywhere, so sets never deadlock. Threads share
-/// [turns](SharedValue#a-hot-value) only at the value with the shortest name, so if most updates have
-/// one value in common, such as a fee account, make its name the shortest.
+/// [turns](SharedValue#a-hot-value) only at the value with the shortest name, so if most updates
+/// have one value in common, such as a fee account, make its name the shortest.
 pub trait SharedValues {
     /// What the closure modifies: a tuple for a tuple, and a boxed slice for a slice.
     type Values;
@@ -65,8 +65,8 @@ pub trait SharedValues {
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::InvalidOptions`] if a value occurs twice, if there are more than 64, or if they
-    ///   belong to different clients or hash slots. Nothing has been locked then.
+    /// - [`ErrorKind::InvalidOptions`] if a value occurs twice, if there are more than 64, or if
+    ///   they belong to different clients or hash slots. Nothing has been locked then.
     /// - [`ErrorKind::Unsupported`] if a proxy keeps them on different servers.
     /// - Any error of [`SharedValue::update`], whose limit of 64 MiB applies to their sum.
     fn update<R>(&self, f: impl FnOnce(&mut Self::Values) -> R) -> Result<R> {
@@ -90,8 +90,9 @@ pub trait SharedValues {
     ///
     /// # Errors
     ///
-    /// The closure's error, or any error of [`update`](Self::update). The latter takes precedence if
-    /// a value has changed since it was read, because the closure may have seen a mix of old and new.
+    /// The closure's error, or any error of [`update`](Self::update). The latter takes precedence
+    /// if a value has changed since it was read, because the closure may have seen a mix of old and
+    /// new.
     fn try_update<R, E: From<Error>>(
         &self,
         f: impl FnOnce(&mut Self::Values) -> Result<R, E>,
@@ -123,7 +124,8 @@ pub trait SharedValues {
         })
     }
 
-    /// Fetches a snapshot of all the values at one moment, in one round trip and without their locks.
+    /// Fetches a snapshot of all the values at one moment, in one round trip and without their
+    /// locks.
     ///
     /// A slice has a `get` of its own, so call `SharedValues::get(&handles[..])` for one. To read
     /// more than 64 values, send `MGET` with their [keys](SharedValue::key) in a

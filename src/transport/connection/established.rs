@@ -89,9 +89,9 @@ impl Connection {
 
     /// Asks for the [`role`] on a new connection, and returns that or another from `dial`.
     ///
-    /// Some proxies hang up on the question, but so does any that has no server. After a hangup, the
-    /// question therefore waits for a `PING`, and counts as the cause only if the server answers one
-    /// afterward too.
+    /// Some proxies hang up on the question, but so does any that has no server. After a hangup,
+    /// the question therefore waits for a `PING`, and counts as the cause only if the server
+    /// answers one afterward too.
     fn ask_for_role(
         mut self,
         dial: impl FnOnce() -> Result<Self, Failure>,

@@ -1,7 +1,7 @@
 //! Keeps a read without a lock from believing a demoted primary.
 //!
-//! That would answer with stale data, and a client that only reads has no other way to notice it. So
-//! the question for the server's [`role`] goes ahead of each such read, in the same round trip.
+//! That would answer with stale data, and a client that only reads has no other way to notice it.
+//! So the question for the server's [`role`] goes ahead of each such read, in the same round trip.
 
 use redis::Value;
 
@@ -30,8 +30,8 @@ pub(super) fn send(
     Ok(replies)
 }
 
-/// Asks for the role by itself, before the retry of a read. The question may be why that has failed,
-/// because some proxies hang up on it. `pooled` must be open.
+/// Asks for the role by itself, before the retry of a read. The question may be why that has
+/// failed, because some proxies hang up on it. `pooled` must be open.
 pub(super) fn check_role(pool: &Pool, pooled: &mut Pooled, budget: Budget) -> Result<(), Failure> {
     if pooled.managed.connection()?.has(Capability::Hello) == Some(false) {
         return Ok(());

@@ -1,8 +1,8 @@
 //! Waits for replicas with `WAIT`, which covers every earlier write on its own socket.
 //!
 //! It follows those writes in the same round trip, and a survey of the replicas may follow it. If
-//! fewer replicas acknowledge than `min_replicas` requires, the request fails. If only optional ones
-//! are missing, [`replicas`](super::replicas) decides whether its reply counts.
+//! fewer replicas acknowledge than `min_replicas` requires, the request fails. If only optional
+//! ones are missing, [`replicas`](super::replicas) decides whether its reply counts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -93,7 +93,8 @@ impl ReplicaWait {
         }))
     }
 
-    /// Interprets the `reply` to the `WAIT`. Every failure says that the writes may have been applied.
+    /// Interprets the `reply` to the `WAIT`. Every failure says that the writes may have been
+    /// applied.
     fn conclude(&self, written_at: Instant, reply: Result<Value, Failure>) -> Result<u32, Failure> {
         let endpoint = &self.replicas.primacy.endpoint;
         let is_optional = self.required == 0;

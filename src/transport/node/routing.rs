@@ -105,23 +105,23 @@ impl Node {
     fn survey_for(
         &self,
         command: &impl Command,
-        is_pipelined: bool,
+        is_bundled: bool,
         budget: Budget,
     ) -> Result<Budget, Failure> {
         if command.policy().replicas != Scope::All {
             return Ok(budget);
         }
         self.replicas
-            .survey(|| self.checkout_for_survey(is_pipelined, budget), budget)
+            .survey(|| self.checkout_for_survey(is_bundled, budget), budget)
     }
 
     /// Returns the multiplexer that suits `command`.
-    fn multiplexer_for(&self, command: &impl Command, is_pipelined: bool) -> &Multiplexer {
+    fn multiplexer_for(&self, command: &impl Command, is_bundled: bool) -> &Multiplexer {
         let needs_wait = match command.policy().replicas {
             // The multiplexer for renewals waits for the minimum by itself.
             Scope::None | Scope::Minimum => false,
             // A request that is alone gets its `WAIT` on a pooled connection, or not at all.
-            Scope::Optional => is_pipelined && self.replicas.are_awaited(),
+            Scope::Optional => is_bundled && self.replicas.are_awaited(),
             Scope::All => self.replicas.are_awaited(),
         };
         if needs_wait {
@@ -137,10 +137,10 @@ impl Node {
     /// a survey opens no other.
     fn checkout_for_survey(
         &self,
-        is_pipelined: bool,
+        is_bundled: bool,
         budget: Budget,
     ) -> Result<(&Pool, Pooled), Failure> {
-        if !is_pipelined && let Some(pooled) = self.pool.try_checkout(budget)? {
+        if !is_bundled && let Some(pooled) = self.pool.try_checkout(budget)? {
             return Ok((&self.pool, pooled));
         }
         Ok((&self.requests.pool, self.requests.pool.checkout(budget)?))

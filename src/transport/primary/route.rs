@@ -17,7 +17,7 @@ pub(super) struct Routing {
     check: PrimaryCheck,
     is_retry_safe: bool,
     withdrawn: Option<Arc<Signal>>,
-    /// The time since the request's pipeline began, if it has one.
+    /// The time since the request's bundle began, if it has one.
     age: Duration,
 }
 

@@ -1,8 +1,8 @@
 //! Every decision about the replicas of one primary. This performs no I/O and never reads a clock.
 //!
 //! `node/replicas` carries the decisions out on real servers, and `tests/models/replicas` in a
-//! simulation. Either one calls [`Monitor::advance`], then reports what has happened or asks what to
-//! do, and then handles the [`Event`]s.
+//! simulation. Either one calls [`Monitor::advance`], then reports what has happened or asks what
+//! to do, and then handles the [`Event`]s.
 //!
 //! A failover loses what the promoted replica has not received, while the old primary keeps
 //! confirming writes. A write therefore counts only once every replica that is in sync has
@@ -179,8 +179,8 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
         self.announced = old.announced;
         self.events = old.events;
         // Nothing announces the old primary as a future replica, but it must be probed for too. It
-        // may be in sync for only a moment before it is promoted, which a survey would miss. After a
-        // late switch, though, the calls have already paused for the promoted replica.
+        // may be in sync for only a moment before it is promoted, which a survey would miss. After
+        // a late switch, though, the calls have already paused for the promoted replica.
         let has_paused = old.tally.expected() < old.tally.known();
         if self.has_one_address && !has_paused {
             self.tally.raise(old.tally.known(), self.now);
@@ -357,8 +357,8 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
         }
     }
 
-    /// Notes that a write has been admitted that was sent after `sent_at`. The replicas apply writes
-    /// in order, so they also have all those that were confirmed before.
+    /// Notes that a write has been admitted that was sent after `sent_at`. The replicas apply
+    /// writes in order, so they also have all those that were confirmed before.
     pub(crate) fn on_admitted(&mut self, sent_at: Instant) {
         self.acknowledged_until = self.acknowledged_until.max(Some(sent_at));
     }
@@ -368,8 +368,9 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
         self.acknowledged_until > Some(written_at)
     }
 
-    /// Whether a renewal has to look for a new primary, and then [inquire](Self::inquire). No `WAIT`
-    /// follows it, so a holder that only renews would otherwise never notice that the address moves.
+    /// Whether a renewal has to look for a new primary, and then [inquire](Self::inquire). No
+    /// `WAIT` follows it, so a holder that only renews would otherwise never notice that the
+    /// address moves.
     pub(crate) fn doubts_renewal(&self) -> bool {
         let is_missing_one = self.in_sync() > Some(self.tally.online());
         self.has_one_address

@@ -1,7 +1,8 @@
 //! What the prober does next.
 //!
 //! To the primary, a replica that has been promoted looks like one that has died. In the first case
-//! a write is lost, and in the second it must not fail. An *inquiry* tells them apart for all callers:
+//! a write is lost, and in the second it must not fail. An *inquiry* tells them apart for all
+//! callers:
 //!
 //! 1. It writes a key and waits for the replicas for a whole second, which is a *probe*. They apply
 //!    writes in order, so if that write counts, the callers' writes do too.
@@ -9,9 +10,9 @@
 //!    the primary still answers, they count. The replicas that have not caught up by then are left
 //!    behind. If all of them catch up sooner, and no departure is unsettled, the hold ends early.
 //!
-//! Between inquiries, the prober *watches* for the replicas that it has left behind. Its `WAIT` ends
-//! as soon as one more acknowledges, because an operator may promote a replica the moment that it
-//! has caught up. Behind one address, it also keeps looking for a late switch.
+//! Between inquiries, the prober *watches* for the replicas that it has left behind. Its `WAIT`
+//! ends as soon as one more acknowledges, because an operator may promote a replica the moment that
+//! it has caught up. Behind one address, it also keeps looking for a late switch.
 //!
 //! | State | Step | Next |
 //! |---|---|---|
@@ -369,9 +370,9 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
             return;
         }
         self.departures.on_search(began_at, has_succeeded);
-        // Only an announced replica can be promoted. If this search has failed, the last announcement
-        // has to do, or a blip would fail writes for as long as the sentinels are down. But without
-        // a replica, there can have been no blip.
+        // Only an announced replica can be promoted. If this search has failed, the last
+        // announcement has to do, or a blip would fail writes for as long as the sentinels are
+        // down. But without a replica, there can have been no blip.
         let is_usable = if has_succeeded {
             self.announced.is_complete
         } else {
@@ -455,8 +456,9 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
         self.begin_next()
     }
 
-    /// Whether inquiries, as a slow replica causes, keep a replica that may have returned from being
-    /// awaited. A watch delays them by up to a second, so one that is known to be absent is no reason.
+    /// Whether inquiries, as a slow replica causes, keep a replica that may have returned from
+    /// being awaited. A watch delays them by up to a second, so one that is known to be absent is
+    /// no reason.
     fn is_watch_overdue(&self) -> bool {
         let may_be_back = self.roster.is_hidden() || self.tally.online() > self.tally.expected();
         self.tally.is_probing() && may_be_back && self.now >= self.prober.watch_at + MAX_WATCH_DELAY

@@ -1,8 +1,8 @@
 //! How many replicas a write waits for.
 //!
-//! The number rises with the lists. A shorter list never lowers it, because a promotion shortens the
-//! lists too. Only a verdict does, by leaving replicas behind. Those can stay on the lists, or be
-//! back on them before they have caught up, so the number then rises only with probes.
+//! The number rises with the lists. A shorter list never lowers it, because a promotion shortens
+//! the lists too. Only a verdict does, by leaving replicas behind. Those can stay on the lists, or
+//! be back on them before they have caught up, so the number then rises only with probes.
 
 use std::time::Instant;
 

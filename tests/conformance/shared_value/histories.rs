@@ -4,7 +4,8 @@
 //! of a round stops in its closure while the test injects its fault, so the fault always hits a
 //! turn in progress. [`History::check`] then compares each result with the list that is left.
 //!
-//! Every third update is one of a set. It also appends to a *mirror*, which has to agree with the list.
+//! Every third update is one of a set. It also appends to a *mirror*, which has to agree with the
+//! list.
 //!
 //! With `--nocapture`, each test prints how many updates have failed.
 

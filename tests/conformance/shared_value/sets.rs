@@ -77,7 +77,8 @@ fn values_of_several_types_change_together(servers: impl Topology) -> TestResult
 fn update_takes_two_round_trips_and_get_takes_one() {
     let servers = Standalone::start();
     let accounts = accounts(&servers);
-    // A write also checks an idle socket and the replicas once a second, so this takes the best try.
+    // A write also checks an idle socket and the replicas once a second, so this takes the best
+    // try.
     let round_trips = |call: &dyn Fn()| {
         let tries = (0..10).map(|_| {
             servers.proxy.reset_counts();

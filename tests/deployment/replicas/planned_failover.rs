@@ -17,7 +17,7 @@ pub(super) fn request_failover(fixture: &SentinelFixture) {
     fixture.sentinels[0].query::<()>(&format!("SENTINEL FAILOVER {SERVICE_NAME}"));
 }
 
-/// Follows "Planned failover" in the guide. Calls `split_brain` while both servers are primaries.
+/// Fails over as the guide's runbook does. Calls `split_brain` while both servers are primaries.
 pub(crate) fn planned_failover<R>(fixture: &SentinelFixture, split_brain: impl FnOnce() -> R) -> R {
     let (mut old, new) = (fixture.connection(), &fixture.servers[1]);
     query::<()>(&mut old, "CLIENT PAUSE 60000 WRITE");

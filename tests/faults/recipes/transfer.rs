@@ -67,10 +67,8 @@ fn retries_end_if_the_credits_never_pause() {
     let server = redis.server.clone();
     let credit = move |r: &Request| is_store(r) && server.query("INCR {bank}:balance:alice");
     redis.proxy.always(credit, DelayReply(ms(0)));
-    assert_err(
-        transfer(&redis.client(), "1", &to_bob(0)),
-        ErrorKind::Changed,
-    );
+    let result = repeat_if_stalled(ms(400), || transfer(&redis.client(), "1", &to_bob(0)));
+    assert_err(result, ErrorKind::Changed);
 }
 
 /// Makes 100 transfers for each line of input. The amount of a transfer is its ID.

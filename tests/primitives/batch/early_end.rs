@@ -156,7 +156,7 @@ fn running_item_of_a_cancelled_call_can_still_take_locks() -> TestResult {
 }
 
 #[test]
-fn token_of_a_call_interrupts_an_outage_and_a_wait_for_another_host() {
+fn token_of_a_call_interrupts_an_outage() {
     for requests in [is_read, is_acquire, is_poll] {
         let server = ProxiedServer::start();
         let _elsewhere = begin_elsewhere(&server, 0);
@@ -173,15 +173,37 @@ fn token_of_a_call_interrupts_an_outage_and_a_wait_for_another_host() {
 
 #[test]
 fn timeout_of_a_call_ends_only_its_waiting() {
-    let waits = [Wait::immediate(), ms(50).into(), Instant::now().into()];
+    let waits: [fn() -> Wait; 3] = [Wait::immediate, || ms(50).into(), || Instant::now().into()];
     for wait in waits {
-        let server = ProxiedServer::start();
-        let _elsewhere = begin_elsewhere(&server, 0);
-        let calls = Calls::default();
-        let result = batch(&host(&server), 3).run_with(wait, |&item, _| calls.succeed(item));
+        // Each request gets only a second more than the timeout.
+        let (result, items) = repeat_if_stalled(ms(200), || {
+            let server = ProxiedServer::start();
+            let _elsewhere = begin_elsewhere(&server, 0);
+            let calls = Calls::default();
+            let result = batch(&host(&server), 3).run_with(wait(), |&item, _| calls.succeed(item));
+            (result, calls.in_order())
+        });
         assert_eq!(assert_err(result, TimedOut).name(), Some("item:0"));
-        assert_eq!(calls.in_order(), [1, 2]);
+        assert_eq!(items, [1, 2]);
     }
+}
+
+#[test]
+fn token_of_a_call_interrupts_a_delay() {
+    let server = ProxiedServer::start();
+    let client = host(&server);
+    let token = CancellationToken::new();
+    let wait = Wait::default().cancelled_by(&token);
+    let batch = thread::spawn(move || {
+        let batch = batch(&client, 2).with_retry_delays([HOUR]);
+        batch.run_with(
+            wait,
+            |&item, _| if item == 0 { Err("down") } else { Ok(()) },
+        )
+    });
+    eventually("the next item completes", || is_completed(&server, 1));
+    token.cancel();
+    assert_err(join_thread(batch), Cancelled);
 }
 
 #[test]

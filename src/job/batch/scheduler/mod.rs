@@ -74,7 +74,7 @@ struct Poll {
 
 /// What limits the wait for other hosts. A timeout counts from the last progress.
 #[derive(Default)]
-pub(super) struct Patience {
+pub(super) struct IdleLimit {
     pub(super) wait: Wait,
     pub(super) max_wait: Option<Duration>,
 }
@@ -93,7 +93,7 @@ pub(super) struct Patience {
 pub(super) struct Scheduler {
     threads: usize,
     retry_delays: Vec<Duration>,
-    patience: Patience,
+    idle_limit: IdleLimit,
 
     open: BTreeSet<usize>,
     submitted: usize,
@@ -130,13 +130,13 @@ impl Scheduler {
         len: usize,
         threads: usize,
         retry_delays: Vec<Duration>,
-        patience: Patience,
+        idle_limit: IdleLimit,
         now: Instant,
     ) -> Self {
         Self {
             threads,
             retry_delays,
-            patience,
+            idle_limit,
             open: (0..len).collect(),
             submitted: 0,
             delayed: BTreeSet::new(),
@@ -303,7 +303,7 @@ impl Scheduler {
         };
         // The wait counts only up to the last poll, because items may have completed since then.
         let waited = self.last_poll.saturating_duration_since(self.last_progress);
-        let Patience { wait, max_wait } = &self.patience;
+        let IdleLimit { wait, max_wait } = &self.idle_limit;
         let deadline = wait.deadline(self.last_progress, *max_wait);
         if !waited.is_zero() && deadline.is_some_and(|at| self.last_poll > at) {
             return Some(Action::TimeOut { index, waited });

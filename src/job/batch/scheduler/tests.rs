@@ -28,11 +28,11 @@ fn failed(reason: &str, may_retry: bool) -> Outcome {
 fn start(items: impl IntoIterator<Item = Stored>) -> Scheduler {
     let items: Vec<_> = items.into_iter().enumerate().collect();
     let delays = [1, 10].map(Duration::from_secs).into();
-    let patience = Patience {
+    let idle_limit = IdleLimit {
         wait: crate::Wait::default(),
         max_wait: Some(Duration::from_secs(5)),
     };
-    let mut scheduler = Scheduler::new(items.len(), 2, delays, patience, at(0));
+    let mut scheduler = Scheduler::new(items.len(), 2, delays, idle_limit, at(0));
     assert_eq!(scheduler.next(at(0)), Read((0..items.len()).collect()));
     scheduler.on_read(items, at(0));
     scheduler
@@ -113,7 +113,7 @@ fn probe(scheduler: &mut Scheduler, found: impl Fn(usize) -> Polled) -> [usize; 
 
 /// Returns a scheduler with two threads that has read its `first` items, and found a counter.
 fn arrive(len: usize, first: Stored) -> Scheduler {
-    let mut scheduler = Scheduler::new(len, 2, Vec::new(), Patience::default(), at(0));
+    let mut scheduler = Scheduler::new(len, 2, Vec::new(), IdleLimit::default(), at(0));
     assert_eq!(scheduler.next(at(0)), Read(vec![0, 1]));
     scheduler.on_read(vec![(0, first.clone()), (1, first)], at(0));
     assert!(take(&mut scheduler, true, 0..0).restarts);
@@ -366,7 +366,7 @@ fn host_of_a_fleet_takes_only_quick_items_in_advance() {
 
 #[test]
 fn host_that_cannot_use_the_counter_starts_at_once_and_failures_still_go_last() {
-    let mut scheduler = Scheduler::new(CHUNK_LEN + 3, 2, Vec::new(), Patience::default(), at(0));
+    let mut scheduler = Scheduler::new(CHUNK_LEN + 3, 2, Vec::new(), IdleLimit::default(), at(0));
     assert_eq!(scheduler.next(at(0)), Read(vec![0, 1]));
     let failure = Stored::Available(Some(Duration::ZERO));
     scheduler.on_read(vec![(0, failure), (1, NEW)], at(0));

@@ -79,8 +79,8 @@ impl<'a> Draft<'a> {
 
     /// Returns the stored object with the changes of `json`, which reads back as `expected`.
     ///
-    /// The old bytes of one field can change the meaning of another, as a version or a unit does. An
-    /// edit therefore counts only if it reads back as the same value.
+    /// The old bytes of one field can change the meaning of another, as a version or a unit does.
+    /// An edit therefore counts only if it reads back as the same value.
     fn edit<T: Serialize + DeserializeOwned>(&self, json: &str, expected: &T) -> Option<String> {
         let (stored, fields) = self.object.as_ref()?;
         let expected = serde_json::to_string(expected).ok()?;

@@ -55,8 +55,8 @@ fn by_token<'a>(elements: &[&'a str]) -> HashMap<Token<'a>, Option<usize>> {
 
 type Token<'a> = (&'a str, &'a str);
 
-/// Returns roughly the keys and the plain values of `json`. A string that this cuts in two is cut in
-/// the same way on both sides.
+/// Returns roughly the keys and the plain values of `json`. A string that this cuts in two is cut
+/// in the same way on both sides.
 fn tokens(json: &str) -> impl Iterator<Item = Token<'_>> {
     let pieces = json.split([',', '{', '}', '[', ']']);
     let pairs = pieces.map(|piece| piece.split_once(':').unwrap_or(("", piece)));

@@ -63,7 +63,8 @@ impl<'a> Probe<'a> {
         expected > count(self.stored) && output().is_some_and(|it| count(&it) == expected)
     }
 
-    /// Whether the type reads `value` as an enum that accepts any variant, and writes nothing for it.
+    /// Whether the type reads `value` as an enum that accepts any variant, and writes nothing for
+    /// it.
     pub(super) fn has_unwritten_stand_in(&self, value: &str) -> bool {
         let census = self.census_with(self.range(value), &format!("{{{JUNK_NAME}:null}}"));
         census.is_some_and(|census| census.has_shape_of(&self.census)) && !self.is_opaque(value)

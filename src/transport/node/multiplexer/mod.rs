@@ -5,7 +5,7 @@
 //!
 //! This file is the callers' side. A request becomes a `submission`, and passes through the
 //! `mailbox` to the `driver`, which is the only code that touches the connection. Those of a
-//! pipeline first gather in an `outbox`.
+//! bundle first gather in an `outbox`.
 
 mod driver;
 mod mailbox;
@@ -133,7 +133,7 @@ impl Multiplexer {
     /// Adds `command` to `outbox`, for a caller that will wait for the result.
     ///
     /// A shortfall is noticed as soon as the reply arrives. The caller may be held for an earlier
-    /// reply of its pipeline first, and the verdicts of several nodes would otherwise add up.
+    /// reply of its bundle first, and the verdicts of several nodes would otherwise add up.
     pub(crate) fn begin<C: Command>(
         &self,
         command: C,

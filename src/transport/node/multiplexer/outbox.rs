@@ -1,4 +1,4 @@
-//! Holds back the requests of a pipeline, so that each multiplexer gets all of its share at once.
+//! Holds back the requests of a bundle, so that each multiplexer gets all of its share at once.
 //!
 //! A multiplexer that got them one by one would write the first alone. If that needs a `WAIT`, the
 //! others could only follow a round trip later.

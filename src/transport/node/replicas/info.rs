@@ -44,7 +44,8 @@ pub(super) fn parse(info: &InfoDict) -> Survey {
     }
 }
 
-/// Each sync begins a link. If the server hides how many it has, this changes with an arrival instead.
+/// Each sync begins a link. If the server hides how many it has, this changes with an arrival
+/// instead.
 fn departures(info: &InfoDict) -> Option<i64> {
     let full: i64 = info.get("sync_full")?;
     let partial: i64 = info.get("sync_partial_ok")?;

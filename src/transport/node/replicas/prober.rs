@@ -35,7 +35,8 @@ impl Replicas {
     }
 
     /// An open connection is not checked with a `PING` first. Before Redis 7.2, the replicas would
-    /// have to catch up with that, instead of with the previous count, so a distant one never would.
+    /// have to catch up with that, instead of with the previous count, so a distant one never
+    /// would.
     fn recount(&self) -> Result<(), Failure> {
         let budget = self.pool.config.timeouts.budget();
         let mut pooled = self.pool.checkout(budget)?;

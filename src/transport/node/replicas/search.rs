@@ -46,10 +46,11 @@ impl Replicas {
         Ok(Outcome::Done)
     }
 
-    /// Acts on a renewal of `keys` in `term`, if that is [in doubt](super::Monitor::doubts_renewal).
+    /// Acts on a renewal of `keys` in `term`, if that is [in
+    /// doubt](super::Monitor::doubts_renewal).
     ///
-    /// If it `has_survey`, the caller looks for a switch itself, so that this very renewal is resent
-    /// after one. The inquiry keeps looking if the address has yet to move.
+    /// If it `has_survey`, the caller looks for a switch itself, so that this very renewal is
+    /// resent after one. The inquiry keeps looking if the address has yet to move.
     pub(in crate::transport::node) fn check_renewal(
         &self,
         term: Term,

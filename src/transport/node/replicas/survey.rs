@@ -215,8 +215,8 @@ impl Replicas {
         reply.map(drop)
     }
 
-    /// Takes the `reply` to a [`question`] that a server of `term` was `asked_at` that time. Returns
-    /// whether it is an answer.
+    /// Takes the `reply` to a [`question`] that a server of `term` was `asked_at` that time.
+    /// Returns whether it is an answer.
     pub(in crate::transport::node) fn record_answer(
         &self,
         term: Term,

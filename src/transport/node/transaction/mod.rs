@@ -291,8 +291,8 @@ fn prepare(
     }
     let has_survey = replicas.take_survey();
     let needs_multi = transaction.is_conditional() || !transaction.is_single();
-    // A write that has been sent is awaited regardless of the caller's time limit. One who has little
-    // time therefore finds out first whether the server still answers.
+    // A write that has been sent is awaited regardless of the caller's time limit. One who has
+    // little time therefore finds out first whether the server still answers.
     let has_time = budget.began_with_full_io_timeout();
     if !needs_multi && !has_survey && has_time && connection.has_just_worked() {
         return Ok(Continue(Multi::Unsent));

@@ -69,7 +69,8 @@ pub(super) fn interpret_commit(
     }
 }
 
-/// Classifies the `error` with which the server has refused to run one of the application's commands.
+/// Classifies the `error` with which the server has refused to run one of the application's
+/// commands.
 pub(super) fn interpret_rejection(
     connection: &mut Connection,
     transaction: &dyn Watched,

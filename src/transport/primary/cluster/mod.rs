@@ -47,7 +47,7 @@ pub(super) struct Destination {
     pub(super) addressing: Addressing,
     redirects: u32,
     /// When this was chosen. A reply shows only that the member has served the slot since then,
-    /// however late a pipeline collects it.
+    /// however late a bundle collects it.
     chosen_at: BootTime,
 }
 
@@ -150,7 +150,7 @@ impl Cluster {
 
     /// Returns the primary of `slot`, according to the table at the top of this file.
     ///
-    /// `age` is the time since the request's pipeline began. Any map that has been fetched since
+    /// `age` is the time since the request's bundle began. Any map that has been fetched since
     /// then will do, or a distant client would fetch one for each request. A brief wait counts from
     /// then too, or the waits for a map that never comes would add up.
     pub(super) fn locate(

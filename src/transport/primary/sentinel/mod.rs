@@ -185,7 +185,7 @@ impl Sentinel {
     /// A guard withdraws its renewal before it joins the watchdog. If the renewal kept waiting for
     /// the sentinels, so would the release.
     ///
-    /// `age` is the time since the request's pipeline began. An answer that was recent then will
+    /// `age` is the time since the request's bundle began. An answer that was recent then will
     /// do, or a distant client would ask again for each request.
     pub(super) fn check_unless_withdrawn(
         &self,
@@ -290,8 +290,8 @@ impl Sentinel {
         }
     }
 
-    /// Asks all sentinels at once, and returns as soon as a majority agree. Also returns whether all
-    /// have answered.
+    /// Asks all sentinels at once, and returns as soon as a majority agree. Also returns whether
+    /// all have answered.
     fn find_majority(
         &self,
         budget: Budget,
@@ -346,8 +346,8 @@ impl Sentinel {
     /// and during an inquiry.
     ///
     /// Only the one that leads a failover flags its replica as promoted. A client that has just
-    /// started has no other sign of that, if a replica that is not announced keeps the count up. The
-    /// leader may also be the only one that knows of a new replica.
+    /// started has no other sign of that, if a replica that is not announced keeps the count up.
+    /// The leader may also be the only one that knows of a new replica.
     fn await_leader(
         &self,
         answers: &mut [Option<Answer>],

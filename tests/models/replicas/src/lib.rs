@@ -1,7 +1,7 @@
 //! A seeded simulation of one primary, its replicas, their failovers and one client.
 //!
-//! Every decision comes from the real `transport::replication`. The `client` here only carries those
-//! out, against simulated `servers`, as `transport::node::replicas` does against real ones.
+//! Every decision comes from the real `transport::replication`. The `client` here only carries
+//! those out, against simulated `servers`, as `transport::node::replicas` does against real ones.
 //!
 //! | File | Contents |
 //! |---|---|
@@ -11,8 +11,8 @@
 //! | `search` | The properties that every seed must have |
 //! | `cases` | Single orders of events, each swept over its timings |
 //!
-//! Not simulated: renewals, releases, `min_replicas`, chained replicas, and how `WAIT` counts before
-//! Redis 7.2. The tests on real servers cover those.
+//! Not simulated: renewals, releases, `min_replicas`, chained replicas, and how `WAIT` counts
+//! before Redis 7.2. The tests on real servers cover those.
 #![cfg(test)]
 
 mod cases;

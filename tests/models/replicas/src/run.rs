@@ -12,7 +12,8 @@ use crate::plan::Plan;
 use crate::servers::{Log, Promoted, Servers};
 use crate::{Ms, TICK};
 
-/// A call that takes this long has paused. The first one of a distant client can take over a second.
+/// A call that takes this long has paused. The first one of a distant client can take over a
+/// second.
 const MIN_PAUSE: Ms = 1800;
 
 pub(crate) struct World {
