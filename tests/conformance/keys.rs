@@ -279,7 +279,11 @@ fn call_every_script(client: &Client, name: &str) -> Result<()> {
     let permit = semaphore.try_acquire()?;
     semaphore.acquire_many_with(3, ms(20)).unwrap_err();
     permit.release()?;
-    client.shared_value::<u32>(name).remove().map(drop)
+    let value = client.shared_value::<String>(name);
+    // A long value is compared by a script of its own.
+    value.set(&"a".repeat(20_000))?;
+    value.update(|text| text.push('b'))?;
+    value.remove().map(drop)
 }
 
 #[test]

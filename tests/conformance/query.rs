@@ -247,6 +247,12 @@ fn blocking_command_is_refused_with_the_form_that_works() {
     server.proxy.reset_counts();
     for (command, advice) in [
         ("blpop jobs 5", "use LPOP"),
+        ("BRPOP jobs 5", "use RPOP"),
+        ("BRPOPLPUSH jobs taken 5", "use RPOPLPUSH"),
+        ("BLMOVE jobs taken LEFT RIGHT 5", "use LMOVE"),
+        ("BLMPOP 5 1 jobs LEFT", "use LMPOP"),
+        ("BZPOPMIN jobs 5", "use ZPOPMIN"),
+        ("BZPOPMAX jobs 5", "use ZPOPMAX"),
         ("BZMPOP 5 1 jobs MIN", "use ZMPOP"),
         ("XREAD COUNT 1 block 5 STREAMS jobs $", "without BLOCK"),
         (

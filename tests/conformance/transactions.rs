@@ -759,12 +759,11 @@ mod standalone {
     fn keys_are_told_from_values_as_the_server_does() {
         let commands = "SET _ _, hset _ _ _, ECHO _, PUBLISH _ _, KEYS _, DEL _ _ _, UNLINK _ _, \
             EXISTS _ _, TOUCH _ _, MGET _ _, MSET _ _ _ _, MSETNX _ _ _ _, RENAME _ _, \
-            RENAMENX _ _, COPY _ _, LCS _ _, RPOPLPUSH _ _, BRPOPLPUSH _ _ _, LMOVE _ _ _ _, \
-            BLMOVE _ _ _ _ _, BLPOP _ _ _, BRPOP _ _ _, LMPOP 2 _ _ _, BLMPOP _ 2 _ _ _, \
+            RENAMENX _ _, COPY _ _, LCS _ _, RPOPLPUSH _ _, LMOVE _ _ _ _, LMPOP 2 _ _ _, \
             SMOVE _ _ _, SDIFF _ _, SINTER _ _, SUNION _ _, SDIFFSTORE _ _ _, SINTERSTORE _ _ _, \
             SUNIONSTORE _ _ _, SINTERCARD 2 _ _ LIMIT _, ZDIFF 2 _ _, ZINTER 2 _ _, ZUNION 2 _ _, \
             ZINTERCARD 2 _ _, ZDIFFSTORE _ 2 _ _, ZINTERSTORE _ 2 _ _, ZMPOP 2 _ _ _, \
-            ZUNIONSTORE _ 2 _ _ AGGREGATE _, BZMPOP _ 2 _ _ _, BZPOPMIN _ _ _, BZPOPMAX _ _ _, \
+            ZUNIONSTORE _ 2 _ _ AGGREGATE _, \
             ZRANGESTORE _ _ _ _, PFCOUNT _ _, PFMERGE _ _ _, BITOP _ _ _ _, OBJECT ENCODING _, \
             MEMORY USAGE _, XINFO STREAM _, XGROUP CREATE _ _ _, XREAD COUNT _ STREAMS _ _ _ _, \
             XREADGROUP GROUP _ _ streams _ _, EVAL _ 2 _ _ _, EVAL _ 0 _, EVALSHA _ 1 _ _, \
