@@ -187,13 +187,10 @@ const CREDENTIAL_CACHE: &str = r"printf 'url=https://example.com\nusername=a\npa
     git credential-cache --timeout 60 --socket $PWD/cache/socket store";
 
 #[rstest]
-#[ignore = "long level"]
 #[case::watchdog("sleep", "sleep 60 &")]
-#[ignore = "long level"]
 #[case::ssh_agent("ssh-agent", "ssh-agent -a agent >/dev/null")]
-#[ignore = "long level"]
 #[case::credential_cache("git", CREDENTIAL_CACHE)]
-#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
+#[ignore = "long level, and requires /proc"]
 fn successful_command_is_not_repeated_because_of_its_leftovers(
     cli: Cli,
     #[case] program: &str,

@@ -98,8 +98,7 @@ fn process_that_outlives_its_run_waits_for_the_cooldown(cli: Cli) {
 
 /// A shell defers its trap until its child has exited, so the child needs a SIGTERM too.
 #[rstest]
-#[cfg_attr(not(target_os = "linux"), ignore = "requires /proc")]
-#[ignore = "long level"]
+#[ignore = "long level, and requires /proc"]
 fn enclosing_run_terminates_the_children_of_the_inner_command(
     cli: Cli,
     #[values("", "leasehold run middle --")] middle: &str,

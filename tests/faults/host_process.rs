@@ -157,8 +157,7 @@ fn contend_with_five_thousand_threads() -> TestResult {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "requires Linux resource limits")]
-#[ignore = "long level"]
+#[ignore = "long level, and requires Linux resource limits"]
 fn locks_are_renewed_without_free_file_descriptors() {
     isolated(|| -> TestResult {
         let server = Server::start()?;
