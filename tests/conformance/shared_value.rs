@@ -622,16 +622,18 @@ fn standalone_round_trips_of_set_update_and_remove(
         servers.proxy.round_trips()
     };
     let count_each = || {
-        [
-            count(&|| value.set(&"a".repeat(len))),
-            count(&|| value.update(|text| *text = "b".repeat(len))),
-            count(&|| value.remove().map(drop)),
-        ]
+        let set = count(&|| value.set(&"a".repeat(len)));
+        let (elapsed, update) = timed(|| count(&|| value.update(|text| *text = "b".repeat(len))));
+        let remove = count(&|| value.remove().map(drop));
+        // A write saves a round trip only within 100 ms of its read.
+        (elapsed < ms(100)).then_some([set, update, remove])
     };
-    // A connection that has been idle for a second costs a `PING`.
-    let round_trips = repeat_if_stalled(ms(200), || {
-        count_each();
-        count_each()
+    let round_trips = repeat_if_missed("the write follows the read in time", || {
+        // A connection that has been idle for a second costs a `PING`.
+        repeat_if_stalled(ms(200), || {
+            count_each();
+            count_each()
+        })
     });
     assert_eq!(round_trips, expected);
 }

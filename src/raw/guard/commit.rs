@@ -82,12 +82,12 @@ pub(crate) fn query<T: FromRedisValue>(
         return Err(Error::invalid(message));
     }
     let context = &client.context;
-    let patience = Patience {
+    let limits = RetryLimits {
         max_outage: client.settings.defaults.lease.max_outage(),
         timeout_at: wait.deadline(Instant::now(), client.settings.max_wait),
         interruption: wait.cancellation.as_ref().map(|token| &*token.0),
     };
-    let result = commit(&client.backend, context, &[], &transaction, patience);
+    let result = commit(&client.backend, context, &[], &transaction, limits);
     context.exit.delay_error(result)
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn snapshot<T: FromRedisValue>(
 }
 
 /// What ends the retries of a transaction, besides the cancellation of its client.
-struct Patience<'a> {
+struct RetryLimits<'a> {
     max_outage: Duration,
     /// The caller's own limit.
     timeout_at: Option<Instant>,
@@ -129,12 +129,12 @@ fn commit_fenced<T: FromRedisValue>(
     let mut transaction = Transaction::fenced(fences.collect(), pipeline)?;
     transaction.is_all_or_nothing = is_all_or_nothing;
     let backend = first.backend()?;
-    let patience = Patience {
+    let limits = RetryLimits {
         max_outage: first.policy().max_outage(),
         timeout_at: None,
         interruption: Some(&first.ended),
     };
-    commit(&backend, &first.context, leases, &transaction, patience)
+    commit(&backend, &first.context, leases, &transaction, limits)
 }
 
 pub(super) fn fence_of(lease: &Lease) -> Fence {
@@ -150,13 +150,13 @@ fn commit<T: FromRedisValue>(
     context: &LeaseContext,
     leases: &[&Lease],
     transaction: &Transaction,
-    patience: Patience,
+    limits: RetryLimits,
 ) -> Result<T> {
-    let Patience {
+    let RetryLimits {
         max_outage,
         timeout_at,
         interruption,
-    } = patience;
+    } = limits;
     let primaries = backend.primaries().map_err(|_| {
         let message = "Redlock does not support transactions";
         Error::new(ErrorKind::Unsupported, message).with_hint("use fencing tokens")

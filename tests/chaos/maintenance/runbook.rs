@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::{env, iter};
+use std::{env, iter, mem};
 
 use crossbeam_channel::{RecvTimeoutError, unbounded};
 use test_support::prelude::*;
@@ -149,8 +149,8 @@ fn replica_with_a_link_is_not_in_sync_until_it_has_the_latest_write() {
     assert!(exists(&mut replica.connection(), "latest"));
 }
 
-/// A client pauses for the replica's restart, and for longer in the failover. It is not waiting for
-/// the old primary when that restarts.
+/// A client pauses for each of the two restarts, and for longer in the failover. The old primary has
+/// connected to the new one when it stops, so the end of that link could be a promotion too.
 #[test]
 #[ignore = "needs a quiet machine"]
 fn serial_quiet_upgrade_pauses_for_a_quick_restart_only_while_that_lasts() -> TestResult {
@@ -161,10 +161,16 @@ fn serial_quiet_upgrade_pauses_for_a_quick_restart_only_while_that_lasts() -> Te
     let mut pauses = Vec::new();
     thread::scope(|scope| -> TestResult {
         let upgrade = scope.spawn(|| upgrade(&servers, downtime));
-        while !upgrade.is_finished() {
+        // One pause may begin in an unlock, and continue in the next lock.
+        let mut pause = Duration::ZERO;
+        while !upgrade.is_finished() || !pause.is_zero() {
             let (elapsed, result) = timed(|| mutex.lock()?.unlock());
             result?;
-            pauses.extend((elapsed > ms(100)).then_some(elapsed));
+            if elapsed > ms(100) {
+                pause += elapsed;
+            } else if !pause.is_zero() {
+                pauses.push(mem::take(&mut pause));
+            }
             thread::sleep(ms(5));
         }
         Ok(())
@@ -174,6 +180,6 @@ fn serial_quiet_upgrade_pauses_for_a_quick_restart_only_while_that_lasts() -> Te
     let failover = pauses.pop().expect("the client pauses");
     assert!(failover <= secs(6));
     assert!(pauses.iter().all(|&pause| pause <= downtime + ms(250)));
-    assert!(pauses.iter().sum::<Duration>() <= downtime + secs(1));
+    assert!(pauses.iter().sum::<Duration>() <= 2 * downtime + secs(1));
     Ok(())
 }

@@ -80,7 +80,13 @@ fn serial_quiet_client_pauses_once_and_regains_its_rate(
     let client = deployment.servers.builder().build().unwrap();
     let (before, _) = measure(&client, secs(4));
     deployment.apply(fault);
-    let (_, pauses) = measure(&client, secs(8));
+    // For a minute, each write takes a survey along. That shows only beside a replica that is
+    // awaited again, because the other cases save its round trip.
+    let watchful = match fault {
+        Fault::Resynchronize => secs(60),
+        _ => Duration::ZERO,
+    };
+    let (_, pauses) = measure(&client, secs(8) + watchful);
     let (after, later_pauses) = measure(&client, secs(4));
     println!(
         "{fault:?}: pauses {pauses:?}, then {:.2} of the rate",

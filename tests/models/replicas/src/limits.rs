@@ -95,7 +95,7 @@ impl Loss<'_> {
     }
 
     /// A replica is unknown unless the client has written while it was in sync, within a minute.
-    /// The client counts replicas, so a new one can also take the place of one that is away.
+    /// The client counts replicas, so a new one can also take the place of one that is down.
     fn has_newcomer(&self) -> bool {
         let log = &self.report.log;
         let has_substitute = log.arrivals.iter().any(|&(at, replica)| {
