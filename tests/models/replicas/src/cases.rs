@@ -181,23 +181,23 @@ fn replica_that_catches_up_during_the_hold_is_never_left_behind() {
 
 /// It has answered none of that hold's probes, but only because it was not there yet.
 #[test]
-fn replica_that_joins_at_the_end_of_a_hold_is_not_left_behind() {
-    for joins_at in (6500..7300).step_by(10) {
+fn replica_that_joins_during_a_hold_is_not_left_behind() {
+    for end in (6000..8000).step_by(100) {
         let mut plan = Plan::quiet(Listed, Address, 1);
         plan.lags[2] = 300;
-        let events = [(4000, Freeze(1)), (4500, Attach(2, joins_at - 4500, 0))];
-        let report = enduring(12_000, &events, plan);
-        assert_eq!(report.expected, Some(1), "{joins_at}");
+        let report = enduring(end, &[(4000, Backup(500)), (5500, back(2))], plan);
+        assert_eq!(report.expected, Some(2), "{end}");
     }
 }
 
-/// Every write needs an inquiry here, because both replicas miss its own `WAIT`.
+/// Every write needs an inquiry here, because both replicas miss its own `WAIT`. The threads are out
+/// of step, so the next inquiry is always due when one ends.
 #[test]
 fn inquiries_do_not_keep_a_replica_from_being_awaited_again() {
     for info in INFOS {
         let plan = Plan {
             lags: [0, 200, 300, 0],
-            periods: vec![10; 3],
+            periods: (10..400).step_by(30).collect(),
             ..Plan::quiet(info, Address, 2)
         };
         let report = enduring(25_000, &[(4000, Freeze(2)), (15_000, Thaw(2))], plan);
