@@ -624,9 +624,10 @@ fn standalone_round_trips_of_set_update_and_remove(
     let count_each = || {
         let set = count(&|| value.set(&"a".repeat(len)));
         let (elapsed, update) = timed(|| count(&|| value.update(|text| *text = "b".repeat(len))));
+        // A write saves a round trip only within 100 ms of its read, and if no `INFO` is due.
+        let can_resume = elapsed < ms(100) && servers.proxy.count(named("INFO")) == 0;
         let remove = count(&|| value.remove().map(drop));
-        // A write saves a round trip only within 100 ms of its read.
-        (elapsed < ms(100)).then_some([set, update, remove])
+        can_resume.then_some([set, update, remove])
     };
     let round_trips = repeat_if_missed("the write follows the read in time", || {
         // A connection that has been idle for a second costs a `PING`.

@@ -52,6 +52,11 @@ fn within_window<T>(f: impl FnOnce() -> T) -> Option<T> {
     (start.elapsed() < WINDOW).then_some(result)
 }
 
+/// About one write a second takes an `INFO` along, so it cannot resume a read.
+fn has_sent_info(server: &ProxiedServer) -> bool {
+    server.proxy.count(named("INFO")) > 0
+}
+
 /// Repeats `scenario` on a new server until its read and its write fall within the window. It makes
 /// its assertions in every round, because a late write must be safe too.
 fn repeat_until_in_time(scenario: impl Fn(&ProxiedServer, &Client) -> Option<()>) {
@@ -102,7 +107,7 @@ fn lock_read_write_and_unlock_take_four_round_trips(
             let expected = sell() + 1;
             server.proxy.reset_counts();
             within_window(|| assert_eq!(sell(), expected))?;
-            Some(server.proxy.round_trips())
+            (!has_sent_info(&server)).then(|| server.proxy.round_trips())
         });
         round.flatten()
     });
@@ -120,6 +125,7 @@ fn write_after_a_read_sends_only_its_second_half(kind: Kind) {
             guard.increment().unwrap();
             command_names(&server)
         })
+        .filter(|_| !has_sent_info(&server))
     });
     assert_eq!(commands, ["INCRBY", "EXISTS", "EXEC"]);
     assert_eq!(open_transactions(&server), 0);

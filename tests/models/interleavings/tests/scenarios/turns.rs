@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use leasehold::testing::{entries, suspend};
-use leasehold::{Client, ErrorKind, Result, SharedValue, SharedValues, Wait};
+use leasehold::{Client, Error, ErrorKind, Result, SharedValue, SharedValues, Wait};
 use shuttle::rand::Rng;
 use shuttle::thread;
 
@@ -75,7 +75,7 @@ fn update(
         })
     };
     let result = match catch_unwind(AssertUnwindSafe(update)) {
-        Ok(Err(error)) if action == Hurry && error.kind() == ErrorKind::TimedOut => return None,
+        Ok(Err(error)) if action == Hurry && has_given_up(&error) => return None,
         Ok(result) => result,
         Err(panic) if panic.is::<()>() => return None,
         Err(panic) => resume_unwind(panic),
@@ -85,6 +85,12 @@ fn update(
         appends: action != Read,
         result,
     })
+}
+
+/// A set asks the server for its second lock, so its time can run out in the middle of a fault.
+fn has_given_up(error: &Error) -> bool {
+    use ErrorKind::{OutOfMemory, TimedOut, Unavailable};
+    matches!(error.kind(), TimedOut | Unavailable | OutOfMemory) && !error.is_indeterminate()
 }
 
 /// Explores two updates on each thread, of which only the `allowed` errors may come.
