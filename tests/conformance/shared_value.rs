@@ -624,10 +624,11 @@ fn standalone_round_trips_of_set_update_and_remove(
     let count_each = || {
         let set = count(&|| value.set(&"a".repeat(len)));
         let (elapsed, update) = timed(|| count(&|| value.update(|text| *text = "b".repeat(len))));
-        // A write saves a round trip only within 100 ms of its read, and if no `INFO` is due.
-        let can_resume = elapsed < ms(100) && servers.proxy.count(named("INFO")) == 0;
+        // A transaction saves a round trip only within 100 ms of its read, and if no `INFO` is due.
+        let has_sent = |name| servers.proxy.count(named(name)) > 0;
+        let has_missed = has_sent("WATCH") && (elapsed >= ms(100) || has_sent("INFO"));
         let remove = count(&|| value.remove().map(drop));
-        can_resume.then_some([set, update, remove])
+        (!has_missed).then_some([set, update, remove])
     };
     let round_trips = repeat_if_missed("the write follows the read in time", || {
         // A connection that has been idle for a second costs a `PING`.
