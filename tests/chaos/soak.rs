@@ -230,15 +230,15 @@ fn exhausted_pool(#[case] topology: Topology, #[case] faults: &[Fault], #[case] 
 
 #[rstest]
 #[ignore = "needs a quiet machine"]
-#[case::serial_quiet_crowd_on_one_server(Topology::Standalone, &[Restart], &[RestartEmpty, FlushAll])]
+#[case::serial_alone_crowd_on_one_server(Topology::Standalone, &[Restart], &[RestartEmpty, FlushAll])]
 #[ignore = "needs a quiet machine"]
-#[case::serial_quiet_crowd_with_sentinels(Topology::Sentinel, &[PauseSentinel], &[Failover])]
+#[case::serial_alone_crowd_with_sentinels(Topology::Sentinel, &[PauseSentinel], &[Failover])]
 #[ignore = "needs a quiet machine"]
-#[case::serial_quiet_crowd_on_a_cluster(Topology::Cluster, &[MigrateSlot, PlannedFailover], &[Failover])]
+#[case::serial_alone_crowd_on_a_cluster(Topology::Cluster, &[MigrateSlot, PlannedFailover], &[Failover])]
 #[ignore = "needs a quiet machine"]
-#[case::serial_quiet_crowd_on_redlock(Topology::Redlock(3), &[Restart], &[RestartEmpty, FlushAll])]
+#[case::serial_alone_crowd_on_redlock(Topology::Redlock(3), &[Restart], &[RestartEmpty, FlushAll])]
 #[ignore = "needs a quiet machine"]
-#[case::serial_quiet_crowd_with_a_lagging_replica(Topology::LaggingReplica, &[], &[Failover])]
+#[case::serial_alone_crowd_with_a_lagging_replica(Topology::LaggingReplica, &[], &[Failover])]
 fn crowded(#[case] topology: Topology, #[case] faults: &[Fault], #[case] losses: &[Fault]) {
     soak_with(topology, Pool::Crowded, faults, losses);
 }

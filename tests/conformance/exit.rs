@@ -139,7 +139,7 @@ entry_point!(hold_a_thousand);
 #[case::permits(Env::start::<Standalone>(LockType::Permits))]
 #[case::redlock(Env::start::<Redlock>(LockType::Mutex))]
 #[ignore = "requires a quiet machine for 1,000 threads"]
-fn serial_quiet_thousand_leases_are_shortened(#[case] env: Env) -> TestResult {
+fn serial_alone_thousand_leases_are_shortened(#[case] env: Env) -> TestResult {
     let name = interrupt(|| env.spawn(hold_a_thousand), || {});
     for index in 0..1000 {
         succeed(&env, &format!("{name}-{index}"))?.unlock()?;

@@ -338,8 +338,8 @@ fn standalone_rejected_value_is_dropped_if_that_is_safe() {
 /// The process has no room for the JSON, so the check must not build it.
 #[cfg(target_os = "linux")]
 #[test]
-#[ignore = "long level"]
-fn standalone_value_that_is_too_large_is_rejected_under_a_memory_limit() {
+#[ignore = "takes a core for a minute"]
+fn serial_alone_value_that_is_too_large_is_rejected_under_a_memory_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
 
     isolated(|| -> TestResult {

@@ -97,7 +97,7 @@ fn count_successes(builder: ClientBuilder, limit: Limit) -> usize {
 
 #[test]
 #[ignore = "takes a minute, and needs a quiet machine"]
-fn serial_quiet_busy_client_recovers_from_a_slow_holder() {
+fn serial_alone_busy_client_recovers_from_a_slow_holder() {
     let check = |topology, builder, limit| {
         let successes = count_successes(builder, limit);
         println!("{topology}, {limit:?}: {successes} of {LATER_CALLS} later calls succeed");

@@ -197,7 +197,7 @@ fn waiting_for_a_replica_does_not_make_a_moving_gate_seem_stuck() {
 /// The client gives that measurement half a second, and otherwise does without it.
 #[test]
 #[ignore = "needs a quiet machine"]
-fn serial_quiet_client_that_has_not_written_measures_the_wait_for_its_replica() {
+fn serial_alone_client_that_has_not_written_measures_the_wait_for_its_replica() {
     assert_eq!(tries_beside_a_replica(ms(200), |_, _| ()), 8);
 }
 

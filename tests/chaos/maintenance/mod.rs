@@ -41,7 +41,7 @@ fn assert_unharmed(topology: Topology, replicas: usize, events: &[Event]) {
     records.assert_valid(&servers.primary().server, &value, has_failed_over);
 }
 
-/// Runs `events` on every topology, with one replica and with two. The runs mostly wait.
+/// Runs `events` on every topology, with one replica and with two.
 fn assert_unharmed_everywhere(events: &[Event]) {
     let deployments = [Sentinel, Cluster, OneAddress(Info::Listed)].map(|it| [(it, 1), (it, 2)]);
     for_each(deployments.concat(), |(topology, replicas)| {
@@ -85,7 +85,7 @@ fn old_primary_that_stays_writable_harms_nobody(#[values(1, 5)] delay: u64) {
 
 #[test]
 #[ignore = "takes minutes"]
-fn serial_rolling_upgrades_harm_nobody() {
+fn serial_alone_rolling_upgrades_harm_nobody() {
     let count = env::var("LEASEHOLD_UPGRADES")
         .map_or(3, |text| text.parse().expect("invalid LEASEHOLD_UPGRADES"));
     // A server returns during the pause that it causes, just as that ends, and long after.
@@ -95,6 +95,6 @@ fn serial_rolling_upgrades_harm_nobody() {
 
 #[test]
 #[ignore = "takes a minute"]
-fn serial_failing_over_and_back_harms_nobody() {
+fn serial_alone_failing_over_and_back_harms_nobody() {
     assert_unharmed_everywhere(&[PlannedFailover; 2]);
 }

@@ -73,7 +73,7 @@ fn measure(client: &Client, duration: Duration) -> (f64, Vec<Duration>) {
 
 #[rstest]
 #[ignore = "needs a quiet machine"]
-fn serial_quiet_client_pauses_once_and_regains_its_rate(
+fn serial_alone_client_pauses_once_and_regains_its_rate(
     #[values(Fault::Kill, Fault::Freeze, Fault::SlowDown, Fault::Resynchronize)] fault: Fault,
 ) {
     let deployment = Deployment::start();

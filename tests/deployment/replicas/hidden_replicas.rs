@@ -33,7 +33,7 @@ fn server_without_replicas_is_never_asked_to_wait_for_a_write(
 /// This server would look at the timeout of the count only once a second, if nothing woke it.
 #[test]
 #[ignore = "needs a quiet machine"]
-fn serial_quiet_count_costs_a_new_client_less_than_a_tenth_of_a_second() -> TestResult {
+fn serial_alone_count_costs_a_new_client_less_than_a_tenth_of_a_second() -> TestResult {
     let redis = ProxiedServer::with_args(["--hz", "1"]);
     redis.proxy.show(Info::Hidden);
     let mut times = Vec::new();

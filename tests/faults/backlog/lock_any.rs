@@ -155,7 +155,7 @@ fn workers_regain_their_rate_after_a_burst(
 
 #[rstest]
 #[ignore = "needs a quiet machine"]
-fn serial_quiet_workers_regain_their_rate_at_full_speed(
+fn serial_alone_workers_regain_their_rate_at_full_speed(
     #[values(Store::Standalone, Store::Redlock, Store::DistantReplica)] store: Store,
 ) {
     assert_workers_regain_their_rate(store, 1);
@@ -215,7 +215,7 @@ fn serial_quiet_service_recovers_from_a_pause(
 /// their searches, so the first ones release their members before the last ones have to queue.
 #[test]
 #[ignore = "needs a quiet machine"]
-fn serial_quiet_service_recovers_at_full_speed() {
+fn serial_alone_service_recovers_at_full_speed() {
     assert_service_recovers(Store::Standalone, 1);
 }
 
