@@ -222,6 +222,11 @@ impl History {
     fn round<F>(&mut self, inject: impl FnOnce() -> F, recover: impl FnOnce(F)) {
         let name = self.list_name();
         let mut first_id = self.take_ids(CLIENTS * THREADS * UPDATES_PER_THREAD);
+        // Any six IDs in a row include two that have neither a mirror nor a timeout.
+        let late_ids = [(); CLIENTS].map(|()| {
+            let ids = (self.take_ids(6)..).take(6);
+            ids.filter(|id| matches!(id % 6, 2 | 4))
+        });
         let mix = self.mix;
         let (pause, paused) = bounded(1);
         let (resume, resumed) = bounded::<()>(0);
@@ -246,6 +251,14 @@ impl History {
                 }
             }
             paused.recv_timeout(3 * TIMEOUT).expect("nobody appends");
+            // All other threads of a client may have finished, or be waiting at the server for a set.
+            // Of two more, at least one has to queue.
+            for (client, ids) in self.clients.iter().zip(late_ids) {
+                for id in ids {
+                    let name = &name;
+                    workers.push(scope.spawn(move || vec![mix.update(client, name, id, || {})]));
+                }
+            }
             eventually("threads queue", || {
                 self.clients.iter().all(|client| queued(client) > 0)
             });
