@@ -20,20 +20,37 @@ const MAX_HOLD: Duration = secs(8);
 fn dead_replica_makes_no_free_lock_look_busy(
     #[values(Sentinel, Cluster, OneAddress)] discovery: Discovery,
 ) {
-    let shard = Shard::start(discovery);
-    let client = shard.client();
-    shard.successor().server.kill().unwrap();
+    let errors = repeat_if_missed("no stall that uses up the time of a call", || {
+        let shard = Shard::start(discovery);
+        let client = shard.client();
+        shard.successor().server.kill().unwrap();
+        let mut errors = Vec::new();
+        let has_stalled = unless_stalled(ms(50), || errors = try_free_locks(&client)).is_none();
+        // Such a call has less than a second for its requests. It is never right to say busy.
+        let is_late = |error: &Error| error.kind() == ErrorKind::Unavailable;
+        let is_missed = has_stalled && !errors.is_empty() && errors.iter().all(is_late);
+        (!is_missed).then_some(errors)
+    });
+    assert!(errors.is_empty(), "{errors:?}");
+}
+
+/// Tries a new lock of every type at once, with and without a timeout, and returns the errors.
+fn try_free_locks(client: &Client) -> Vec<Error> {
+    let (results, received) = crossbeam_channel::unbounded();
     for_each([Duration::ZERO, ms(100)], |timeout| {
         thread::scope(|scope| {
             let names = ["a", "b"].map(|name| format!("{name}{timeout:?}"));
             let set = client.multi_mutex(names);
-            scope.spawn(move || drop(set.try_lock_for(timeout).unwrap()));
+            let results = &results;
+            scope.spawn(move || results.send(set.try_lock_for(timeout).map(drop)).unwrap());
             for_each(LockType::ALL, |kind| {
-                let lock = kind.of(&client, &format!("{kind:?}{timeout:?}"));
-                lock.try_lock_for(timeout).unwrap().verify().unwrap();
+                let lock = kind.of(client, &format!("{kind:?}{timeout:?}"));
+                let result = lock.try_lock_for(timeout).and_then(|guard| guard.verify());
+                results.send(result).unwrap();
             });
         });
     });
+    received.try_iter().filter_map(Result::err).collect()
 }
 
 /// Starts a call whose verdict is delayed until the rule is removed.
