@@ -45,7 +45,10 @@ fn replica_with_two_addresses_counts_once() -> TestResult {
     let alias = Forwarder::to(&replica.server);
     let announce = format!("CONFIG SET replica-announce-port {}", alias.port());
     replica.query::<()>(&announce);
-    replica.query::<()>("CLIENT KILL TYPE master");
+    // A replica of Valkey has no link to cut until it has loaded its snapshot.
+    eventually("the link is cut", || {
+        replica.query::<u32>("CLIENT KILL TYPE master") == 1
+    });
     eventually_within(STOCK_TIMEOUT, "the sentinel knows both addresses", || {
         let command = format!("SENTINEL REPLICAS {SERVICE_NAME}");
         let listed: Vec<HashMap<String, String>> = shard.sentinel().query(&command);
@@ -79,8 +82,9 @@ fn connected_replica_that_has_long_been_silent_does_not_count() -> TestResult {
     shard.replicas[1].server.pause()?;
     eventually("the primary reports the silence", || {
         let info: String = shard.primary.query("INFO replication");
-        let lags = info.lines().filter_map(|line| line.split_once(",lag="));
-        lags.map(|(_, lag)| lag.parse().unwrap()).max() >= Some(3_u32)
+        let fields = info.lines().flat_map(|line| line.split(','));
+        let lags = fields.filter_map(|field| field.strip_prefix("lag="));
+        lags.map(|lag| lag.parse().unwrap()).max() >= Some(3_u32)
     });
     assert_eq!(wanted_by_a_new_client(&shard)?, 1);
     Ok(())
