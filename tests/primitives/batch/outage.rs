@@ -140,6 +140,9 @@ fn of_one_shard_from_the_start_ends_the_call() -> TestResult {
 #[test]
 #[ignore = "long level"]
 fn of_writes_does_not_make_a_standby_quit() -> TestResult {
+    if skip_before((7, 0), "min-replicas-to-write in scripts") {
+        return Ok(());
+    }
     let server = ProxiedServer::start();
     let _crashed = begin_elsewhere(&server, 0);
     let client = server.client_with_ttl(TTL);
