@@ -89,8 +89,9 @@ fn update(
 
 /// A set asks the server for its second lock, so its time can run out in the middle of a fault.
 fn has_given_up(error: &Error) -> bool {
-    use ErrorKind::{OutOfMemory, TimedOut, Unavailable};
-    matches!(error.kind(), TimedOut | Unavailable | OutOfMemory) && !error.is_indeterminate()
+    use ErrorKind::{LeaseTooShort, OutOfMemory, TimedOut, Unavailable};
+    let kinds = [TimedOut, Unavailable, OutOfMemory, LeaseTooShort];
+    kinds.contains(&error.kind()) && !error.is_indeterminate()
 }
 
 /// Explores two updates on each thread, of which only the `allowed` errors may come.
