@@ -35,7 +35,8 @@ pub(super) fn edit(
 ) -> Option<String> {
     let before = text::members(before)?;
     let after = text::members(after)?;
-    let (before_at, after_at) = (positions(&before), positions(&after));
+    let before_at = positions(&before);
+    let after_at = positions(&after);
     // A type that has kept the stored order may be an ordered map, so its new order counts.
     let known = fields.iter().filter_map(|field| before_at.get(name(field)));
     let follows_type = known.is_sorted();

@@ -10,7 +10,8 @@ pub(super) fn unequal<'s, 'w>(
     written: &[&'w str],
 ) -> Vec<(&'s str, Option<&'w str>)> {
     let (stored, written) = (without(stored, written), without(written, stored));
-    let (stored_by_token, written_by_token) = (by_token(&stored), by_token(&written));
+    let stored_by_token = by_token(&stored);
+    let written_by_token = by_token(&written);
     let mut unpaired: Vec<_> = written.into_iter().map(Some).collect();
     // Two elements belong together if only they have some field and value, such as an ID.
     let mut counterparts = Vec::new();
