@@ -99,7 +99,15 @@ pub fn queued(client: &Client) -> usize {
 #[doc(hidden)]
 pub fn age_connections(client: &Client, duration: Duration) {
     for node in client.inner.backend.nodes().unwrap_or_default() {
-        node.age(duration);
+        node.connection_clock().advance(duration);
+    }
+}
+
+/// Keeps the connections of `client` from aging, except through [`age_connections`].
+#[doc(hidden)]
+pub fn stop_aging(client: &Client) {
+    for node in client.inner.backend.nodes().unwrap_or_default() {
+        node.connection_clock().stop();
     }
 }
 

@@ -1,6 +1,7 @@
 //! The clock that lease deadlines are measured on.
 
 use std::ops::Add;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -47,15 +48,23 @@ impl AtomicBootTime {
     }
 }
 
-/// The boot clock, with a per-client offset for tests.
+/// The boot clock, which tests can advance or stop for one client.
 #[derive(Debug, Default)]
 pub(crate) struct Clock {
     offset: AtomicU64,
+    stopped_at: OnceLock<u64>,
 }
 
 impl Clock {
     pub(crate) fn now(&self) -> BootTime {
-        BootTime(read().saturating_add(self.offset.load(Ordering::Relaxed)))
+        let nanos = self.stopped_at.get().copied().unwrap_or_else(read);
+        BootTime(nanos.saturating_add(self.offset.load(Ordering::Relaxed)))
+    }
+
+    /// From now on, only [`advance`](Self::advance) moves the clock.
+    #[cfg(all(feature = "testing", unix))]
+    pub(crate) fn stop(&self) {
+        self.stopped_at.get_or_init(read);
     }
 
     /// Simulates a system suspend of `duration`.

@@ -615,6 +615,7 @@ fn standalone_round_trips_of_set_update_and_remove(
 ) {
     let servers = Standalone::start();
     let client = client_with_long_timeouts(servers.builder().pool_size(1));
+    leasehold::testing::stop_aging(&client);
     let value = client.shared_value(NAME).with_expiry(HOUR);
     let count = |call: &dyn Fn() -> Result<()>| {
         servers.proxy.reset_counts();
@@ -623,14 +624,14 @@ fn standalone_round_trips_of_set_update_and_remove(
     };
     let count_each = || {
         let set = count(&|| value.set(&"a".repeat(len)));
-        let (elapsed, update) = timed(|| count(&|| value.update(|text| *text = "b".repeat(len))));
-        // A transaction saves a round trip only within 100 ms of its read, and if no `INFO` is due.
+        let update = count(&|| value.update(|text| *text = "b".repeat(len)));
+        // A transaction saves a round trip only if no `INFO` is due.
         let has_sent = |name| servers.proxy.count(named(name)) > 0;
-        let has_missed = has_sent("WATCH") && (elapsed >= ms(100) || has_sent("INFO"));
+        let has_missed = has_sent("WATCH") && has_sent("INFO");
         let remove = count(&|| value.remove().map(drop));
         (!has_missed).then_some([set, update, remove])
     };
-    let round_trips = repeat_if_missed("the write follows the read in time", || {
+    let round_trips = repeat_if_missed("a write without `INFO`", || {
         // A connection that has been idle for a second costs a `PING`.
         repeat_if_stalled(ms(200), || {
             count_each();

@@ -69,6 +69,7 @@ pub(crate) struct Connection {
 pub(crate) struct OpenTransaction {
     pub(crate) request: Vec<u8>,
     pub(crate) replies: Vec<Value>,
+    answered_at: BootTime,
 }
 
 impl Connection {
@@ -371,9 +372,13 @@ impl Connection {
         }
     }
 
-    /// Leaves the socket inside the `MULTI` of `transaction`, for a commit that may follow.
-    pub(crate) fn leave_open(&mut self, transaction: OpenTransaction) {
-        self.open_transaction = Some(transaction);
+    /// Leaves the socket inside the `MULTI` that ends `request`, for a commit that may follow.
+    pub(crate) fn leave_open(&mut self, request: Vec<u8>, replies: Vec<Value>) {
+        self.open_transaction = Some(OpenTransaction {
+            request,
+            replies,
+            answered_at: self.endpoint.clock.now(),
+        });
     }
 
     /// Takes over the open transaction if it `suits` the caller, who then has to end it. Returns
@@ -382,9 +387,9 @@ impl Connection {
     /// The first half also shows that the socket works. An `EXEC` on one that has died since would
     /// be indeterminate, so this does not trust an old reply.
     pub(crate) fn resume(&mut self, suits: impl FnOnce(&OpenTransaction) -> bool) -> bool {
-        let can_resume = self.open_transaction.as_ref().is_some_and(suits)
-            && self.received_at().elapsed() < MAX_OPEN_TIME
-            && !self.has_hung_up();
+        let can_resume = self.open_transaction.as_ref().is_some_and(|open| {
+            self.endpoint.clock.now().since(open.answered_at) < MAX_OPEN_TIME && suits(open)
+        }) && !self.has_hung_up();
         if can_resume {
             self.open_transaction = None;
         }

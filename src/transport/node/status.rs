@@ -79,9 +79,9 @@ impl Node {
         self.endpoint.health.last_round_trip() + self.replicas.delay(&self.pool, keys, budget)
     }
 
-    /// Makes its connections older by `duration`.
+    /// Returns the clock by which its connections and their open transactions age.
     #[cfg(all(feature = "testing", unix))]
-    pub(crate) fn age(&self, duration: Duration) {
-        self.endpoint.clock.advance(duration);
+    pub(crate) fn connection_clock(&self) -> &crate::util::clock::Clock {
+        &self.endpoint.clock
     }
 }

@@ -5,7 +5,7 @@
 //! sends only its second half. Any other request first ends it with an empty `EXEC`.
 
 use leasehold::connection::ConnectionManager;
-use leasehold::testing::{age_connections, queued};
+use leasehold::testing::{age_connections, queued, stop_aging};
 
 use super::*;
 
@@ -25,9 +25,11 @@ fn write_once(client: &Client) {
     guard.transaction::<()>(pipe().del(DATA)).unwrap();
 }
 
+/// The client's open transactions stay within the window, however slow the machine is.
 fn start() -> (ProxiedServer, Client) {
     let server = ProxiedServer::start();
     let client = client_with_one_connection(server.builder());
+    stop_aging(&client);
     write_once(&client);
     (server, client)
 }
@@ -45,22 +47,18 @@ fn open_transactions(server: &ProxiedServer) -> usize {
     flags.filter(|flags| flags.contains('x')).count()
 }
 
-/// Returns the result of `f`, unless that has been too slow for a write to resume a read.
-fn within_window<T>(f: impl FnOnce() -> T) -> Option<T> {
-    let start = Instant::now();
+/// Returns the result of `f`, unless it has sent `INFO`. About one write a second takes that along,
+/// and so cannot resume a read.
+fn without_info<T>(server: &ProxiedServer, f: impl FnOnce() -> T) -> Option<T> {
+    server.proxy.reset_counts();
     let result = f();
-    (start.elapsed() < WINDOW).then_some(result)
+    (server.proxy.count(named("INFO")) == 0).then_some(result)
 }
 
-/// About one write a second takes an `INFO` along, so it cannot resume a read.
-fn has_sent_info(server: &ProxiedServer) -> bool {
-    server.proxy.count(named("INFO")) > 0
-}
-
-/// Repeats `scenario` on a new server until its read and its write fall within the window. It makes
-/// its assertions in every round, because a late write must be safe too.
-fn repeat_until_in_time(scenario: impl Fn(&ProxiedServer, &Client) -> Option<()>) {
-    repeat_if_missed("the write follows the read in time", || {
+/// Repeats `scenario` on a new server until its write can resume its read. It makes its assertions
+/// in every round, because any other write must be safe too.
+fn repeat_until_resumable(scenario: impl Fn(&ProxiedServer, &Client) -> Option<()>) {
+    repeat_if_missed("a write that can resume the read", || {
         let (server, client) = start();
         scenario(&server, &client)
     });
@@ -80,10 +78,7 @@ fn rival(kind: Kind, server: &ProxiedServer, name: &str) -> AnyLock {
         Kind::Job => LockType::Job,
         _ => LockType::Fair,
     };
-    let client = server.direct_client();
-    // Connecting later would use up some of the window.
-    client.ping().unwrap();
-    lock_type.of(&client, name)
+    lock_type.of(&server.direct_client(), name)
 }
 
 fn command_names(server: &ProxiedServer) -> Vec<String> {
@@ -102,12 +97,11 @@ fn lock_read_write_and_unlock_take_four_round_trips(
         guard.increment().unwrap()
     };
     // A connection that has been idle for a second costs a `PING`, so each round sells twice.
-    let round_trips = repeat_if_missed("the write follows the read in time", || {
+    let round_trips = repeat_if_missed("a write without `INFO`", || {
         let round = unless_stalled(ms(200), || {
             let expected = sell() + 1;
-            server.proxy.reset_counts();
-            within_window(|| assert_eq!(sell(), expected))?;
-            (!has_sent_info(&server)).then(|| server.proxy.round_trips())
+            without_info(&server, || assert_eq!(sell(), expected))?;
+            Some(server.proxy.round_trips())
         });
         round.flatten()
     });
@@ -118,14 +112,11 @@ fn lock_read_write_and_unlock_take_four_round_trips(
 fn write_after_a_read_sends_only_its_second_half(kind: Kind) {
     let (server, client) = start();
     let guard = kind.lock(&client);
-    let commands = repeat_if_missed("the write follows the read in time", || {
-        within_window(|| {
-            read(&guard).unwrap();
-            server.proxy.reset_counts();
-            guard.increment().unwrap();
-            command_names(&server)
-        })
-        .filter(|_| !has_sent_info(&server))
+    let commands = repeat_if_missed("a write without `INFO`", || {
+        read(&guard).unwrap();
+        age_connections(&client, WINDOW - ms(1));
+        without_info(&server, || guard.increment().unwrap())?;
+        Some(command_names(&server))
     });
     assert_eq!(commands, ["INCRBY", "EXISTS", "EXEC"]);
     assert_eq!(open_transactions(&server), 0);
@@ -138,7 +129,7 @@ fn late_write_checks_its_fence_again() -> TestResult {
     let guard = Kind::Mutex.lock(&client);
     read(&guard)?;
     assert_eq!(open_transactions(&server), 1);
-    thread::sleep(2 * WINDOW);
+    age_connections(&client, WINDOW);
     let cut = server.proxy.once(|_| true, DisconnectBeforeRequest);
     assert_eq!(guard.increment()?, 1);
     assert_eq!(cut.hits(), 1);
@@ -178,10 +169,10 @@ fn another_request_is_preceded_by_an_empty_exec() -> TestResult {
 #[ignore = "long level"]
 #[case::job(Kind::Job, LOCK)]
 fn write_is_refused_after_a_force_unlock(#[case] kind: Kind, #[case] revoked: &str) {
-    repeat_until_in_time(|server, client| {
+    repeat_until_resumable(|server, client| {
         let guard = kind.lock(client);
         let rival = rival(kind, server, revoked);
-        within_window(|| {
+        without_info(server, || {
             read(&guard).unwrap();
             assert!(rival.force_unlock().unwrap());
             assert_refused(server, &guard);
@@ -207,11 +198,11 @@ fn shorten_lease(kind: Kind, server: &ProxiedServer, ttl: Duration) {
 fn write_is_refused_after_an_expiry_and_a_new_holder(
     #[values(Kind::Mutex, Kind::Multi, Kind::Write)] kind: Kind,
 ) {
-    repeat_until_in_time(|server, client| {
+    repeat_until_resumable(|server, client| {
         let guard = kind.lock(client);
         let rival = rival(kind, server, LOCK);
-        shorten_lease(kind, server, WINDOW / 4);
-        let round = within_window(|| {
+        shorten_lease(kind, server, ms(25));
+        let round = without_info(server, || {
             // The round has missed if the lease expires before the read.
             read(&guard).ok()?;
             let mut successor = None;
@@ -229,10 +220,10 @@ fn write_is_refused_after_an_expiry_and_a_new_holder(
 /// The renewal aborts the open transaction, so the write has to start over.
 #[test]
 fn write_commits_once_after_a_renewal() {
-    repeat_until_in_time(|server, client| {
+    repeat_until_resumable(|server, client| {
         let mutex = client.mutex(LOCK).with_options(fixed_lease(HOUR));
         let guard = mutex.lock().unwrap();
-        within_window(|| {
+        without_info(server, || {
             guard.transaction::<()>(pipe().get(DATA)).unwrap();
             guard.lease().extend(2 * HOUR).unwrap();
             guard.transaction::<()>(pipe().incr(DATA, 1)).unwrap();
@@ -244,13 +235,13 @@ fn write_commits_once_after_a_renewal() {
 /// The next thread continues with the same owner ID, so it can resume its predecessor's read.
 #[rstest]
 fn write_after_a_local_handoff_is_fenced(#[values(false, true)] is_revoked: bool) {
-    repeat_until_in_time(|server, client| {
+    repeat_until_resumable(|server, client| {
         let guard = Kind::Mutex.lock(client);
         let rival = rival(Kind::Mutex, server, LOCK);
         thread::scope(|scope| {
             let next = scope.spawn(|| Kind::Mutex.lock(client).increment());
             eventually("a thread queues", || queued(client) == 1);
-            within_window(move || {
+            without_info(server, move || {
                 read(&guard).unwrap();
                 if is_revoked {
                     assert!(rival.force_unlock().unwrap());
@@ -277,30 +268,27 @@ fn write_starts_over_on_a_new_connection(
     #[case] end_connection: fn(&ProxiedServer, &Client),
     #[values(false, true)] is_revoked: bool,
 ) {
-    repeat_until_in_time(|server, client| {
-        let guard = Kind::Mutex.lock(client);
-        let rival = rival(Kind::Mutex, server, LOCK);
-        within_window(|| {
-            read(&guard).unwrap();
-            end_connection(server, client);
-            if is_revoked {
-                assert!(rival.force_unlock().unwrap());
-                assert_refused(server, &guard);
-            } else {
-                assert!(rival.is_locked().unwrap());
-                assert_eq!(guard.increment().unwrap(), 1);
-            }
-        })
-    });
+    let (server, client) = start();
+    let guard = Kind::Mutex.lock(&client);
+    let rival = rival(Kind::Mutex, &server, LOCK);
+    read(&guard).unwrap();
+    end_connection(&server, &client);
+    if is_revoked {
+        assert!(rival.force_unlock().unwrap());
+        assert_refused(&server, &guard);
+    } else {
+        assert!(rival.is_locked().unwrap());
+        assert_eq!(guard.increment().unwrap(), 1);
+    }
 }
 
 #[test]
 fn stale_guard_cannot_resume_the_transaction_of_another() {
-    repeat_until_in_time(|server, client| {
+    repeat_until_resumable(|server, client| {
         let stale = Kind::Mutex.lock(client);
         let other = client.mutex("{b}other").lock().unwrap();
         assert!(rival(Kind::Mutex, server, LOCK).force_unlock().unwrap());
-        within_window(|| {
+        without_info(server, || {
             other.transaction::<()>(pipe().get(DATA)).unwrap();
             assert_refused(server, &stale);
         })
@@ -310,11 +298,11 @@ fn stale_guard_cannot_resume_the_transaction_of_another() {
 /// That write has ended the `WATCH` of the read.
 #[test]
 fn write_is_refused_after_the_write_of_another_guard() {
-    repeat_until_in_time(|server, client| {
+    repeat_until_resumable(|server, client| {
         let guard = Kind::Mutex.lock(client);
         let other = client.mutex("{b}other").lock().unwrap();
         let rival = rival(Kind::Mutex, server, LOCK);
-        within_window(|| {
+        without_info(server, || {
             read(&guard).unwrap();
             other.transaction::<()>(pipe().set("{b}more", 1)).unwrap();
             assert!(rival.force_unlock().unwrap());

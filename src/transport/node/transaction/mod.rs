@@ -351,8 +351,7 @@ fn read(
     // This comes first, because a proxy that drops commands may misreport the fences too.
     let commit = interpret_commit(connection, transaction, results)?;
     if stays_open {
-        let request = first_half.get_packed_pipeline();
-        connection.leave_open(OpenTransaction { request, replies });
+        connection.leave_open(first_half.get_packed_pipeline(), replies);
     }
     Ok((refusal.unwrap_or(commit), None))
 }
