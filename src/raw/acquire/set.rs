@@ -25,9 +25,10 @@ use crossbeam_channel::Receiver;
 
 use super::RawLock;
 use super::call::Call;
+use super::clearance::wait_for_clearance;
 use super::deadline::{before_rollbacks, hurried};
 use super::last_seen::Obstacle;
-use super::waiter::{Leftover, Rollbacks, Waiter, wait_for_clearance};
+use super::waiter::{Leftover, Rollbacks, Waiter};
 use crate::backend::{Hazard, TopologyKind};
 use crate::error::{Error, ErrorKind, LossReason, Result};
 use crate::protocol::{AcquireSpec, Inspect, Question};
