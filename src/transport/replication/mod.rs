@@ -317,7 +317,9 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
     /// and no survey goes ahead of it.
     pub(crate) fn take_trailer(&mut self, needs_survey: bool) -> Trailer {
         let is_due = if self.is_awaiting() {
-            self.take_survey() || self.is_watchful()
+            // A verdict can make the client watchful before the reply arrives. Without a survey, the
+            // write would then need an inquiry of its own, which has to wait for the first watch.
+            self.take_survey() || self.is_watchful() || self.is_inquiring()
         } else {
             needs_survey && self.roster.is_stale(self.now, self.conditions)
         };
@@ -424,5 +426,36 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
     /// server that had applied a write by `written_at`.
     fn is_anchored(&self, opened_at: Instant, written_at: Instant) -> bool {
         !self.relies_on_anchor() || self.anchor.holds(opened_at, written_at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_that_a_verdict_may_overtake_takes_a_survey_along() {
+        let now = Instant::now();
+        let mut monitor = Monitor::<(), ()>::new(true, now);
+        let replica = Link {
+            address: ("replica".into(), 6379),
+            silence: Some(Duration::ZERO),
+        };
+        let survey = Survey {
+            list: List::Real,
+            links: vec![replica],
+            ..Survey::default()
+        };
+        monitor.on_survey(survey, now);
+        let conditions = Conditions {
+            can_wait: Some(true),
+            invalidations: 0,
+        };
+        monitor.advance(now, conditions);
+        let trailer = monitor.take_trailer(true);
+        assert_eq!((trailer.replicas, trailer.has_survey), (1, false));
+
+        monitor.inquire(now, || ());
+        assert!(monitor.take_trailer(true).has_survey);
     }
 }
