@@ -141,10 +141,12 @@ fn cancelled_waiter_passes_on_its_reservation() -> TestResult {
     let cancelled = enqueue(&server, &builder.build()?, lock);
     let next = enqueue(&server, &server.direct_client(), lock);
     let claim = server.proxy.always(is_acquire, Action::DropRequest);
+    // An attempt that is already past the proxy, such as the poll after subscribing, would get the
+    // lock. The waiter makes one at a time, so none is left once the proxy has dropped a later one.
+    assert!(claim.wait_hit(TIMEOUT));
     guard.unlock()?;
     // Keep the reservation from expiring by itself.
     server.query::<()>("EXPIRE job 3600");
-    assert!(claim.wait_hit(TIMEOUT));
     token.cancel();
     assert_err(join_thread(cancelled), Cancelled);
     Ok(join_thread(next)?.unlock()?)
