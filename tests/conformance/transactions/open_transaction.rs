@@ -263,7 +263,7 @@ fn write_after_a_local_handoff_is_fenced(#[values(false, true)] is_revoked: bool
 #[rstest]
 #[case::closed(|server: &ProxiedServer, _: &Client| server.proxy.disconnect_all())]
 #[ignore = "long level"]
-#[case::replaced(|_: &ProxiedServer, client: &Client| age_connections(client, HOUR))]
+#[case::replaced(|_: &ProxiedServer, client: &Client| age_connections(client, WINDOW / 2))]
 fn write_starts_over_on_a_new_connection(
     #[case] end_connection: fn(&ProxiedServer, &Client),
     #[values(false, true)] is_revoked: bool,
@@ -271,6 +271,8 @@ fn write_starts_over_on_a_new_connection(
     let (server, client) = start();
     let guard = Kind::Mutex.lock(&client);
     let rival = rival(Kind::Mutex, &server, LOCK);
+    // A connection is replaced after five minutes, which then end within the window.
+    age_connections(&client, secs(300) - WINDOW / 2);
     read(&guard).unwrap();
     end_connection(&server, &client);
     if is_revoked {
