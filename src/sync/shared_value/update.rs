@@ -86,7 +86,8 @@ pub(super) fn sort(slots: &[&Slot]) -> Result<Vec<usize>> {
     let mut order: Vec<_> = (0..slots.len()).collect();
     order.sort_by_key(|&position| (slots[position].key.len(), &slots[position].key));
     for &[first, second] in order.array_windows() {
-        let (previous, slot) = (slots[first], slots[second]);
+        let previous = slots[first];
+        let slot = slots[second];
         let client = &slot.raw.client;
         let is_cluster = client.backend.store.kind() == TopologyKind::Cluster;
         let error = if !ptr::eq(&**client, &*previous.raw.client) {

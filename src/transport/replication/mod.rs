@@ -25,7 +25,7 @@
 //! | State | Begins | A write counts with | Ends |
 //! |---|---|---|---|
 //! | Unknown | With the term. Without a list, also when a connection fails | A verdict. Callers answer each [`Question`] first | With those answers |
-//! | Steady | When nothing below applies | The acknowledgment of each expected replica. About one write a second takes a survey along | When something below applies |
+//! | Steady | When nothing below applies | The acknowledgment of each expected replica. About one write a second takes a survey along, and each one during an inquiry | When something below applies |
 //! | Watchful | While a known replica is not expected, and for a minute after one is left behind | That, and a survey behind its `WAIT` | When neither holds |
 //! | In doubt | With a departure | A verdict | With a search that begins 2 s later, or once every announced replica is seen online |
 //! | Replaced | With a survey of another history, a missing marker, or a lost `anchor` | Nothing | With the next term |
@@ -317,8 +317,12 @@ impl<H: Clone, E: Clone> Monitor<H, E> {
     /// and no survey goes ahead of it.
     pub(crate) fn take_trailer(&mut self, needs_survey: bool) -> Trailer {
         let is_due = if self.is_awaiting() {
-            // A verdict can make the client watchful before the reply arrives. Without a survey, the
-            // write would then need an inquiry of its own, which has to wait for the first watch.
+            // Without a survey during an inquiry, this could happen:
+            //
+            // 1. The write is sent.
+            // 2. The verdict leaves a replica behind, which makes the client watchful.
+            // 3. The write's reply arrives, and lacks the survey that it now needs.
+            // 4. Its own inquiry waits for the first watch, while the caller holds the lock.
             self.take_survey() || self.is_watchful() || self.is_inquiring()
         } else {
             needs_survey && self.roster.is_stale(self.now, self.conditions)
