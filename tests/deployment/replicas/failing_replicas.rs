@@ -56,19 +56,25 @@ impl Deployment {
     }
 }
 
-/// Locks and unlocks for `duration`. Returns the rate, and the calls that took over half a second.
-fn measure(client: &Client, duration: Duration) -> (f64, Vec<Duration>) {
-    let mutex = client.mutex("job");
-    let start = Instant::now();
-    let mut calls = 0;
-    let mut pauses = Vec::new();
-    while start.elapsed() < duration {
-        let (elapsed, result) = timed(|| mutex.lock()?.unlock());
+/// Locks and unlocks for `duration`, with both clients in turns, so that a change in the machine's
+/// speed affects them alike. Returns the rate of `client` relative to that of `control`, and its
+/// calls that took over half a second.
+fn measure(client: &Client, control: &Client, duration: Duration) -> (f64, Vec<Duration>) {
+    let time_call = |client: &Client| {
+        let (elapsed, result) = timed(|| client.mutex("job").lock()?.unlock());
         result.unwrap();
-        calls += 1;
-        pauses.extend((elapsed > ms(500)).then_some(elapsed));
+        elapsed
+    };
+    let start = Instant::now();
+    let mut calls = Vec::new();
+    let mut control_time = Duration::ZERO;
+    while start.elapsed() < duration {
+        calls.push(time_call(client));
+        control_time += time_call(control);
     }
-    (f64::from(calls) / start.elapsed().as_secs_f64(), pauses)
+    let rate = control_time.div_duration_f64(calls.iter().sum());
+    calls.retain(|&elapsed| elapsed > ms(500));
+    (rate, calls)
 }
 
 #[rstest]
@@ -78,7 +84,9 @@ fn serial_alone_client_pauses_once_and_regains_its_rate(
 ) {
     let deployment = Deployment::start();
     let client = deployment.servers.builder().build().unwrap();
-    let (before, _) = measure(&client, secs(4));
+    let healthy = Deployment::start();
+    let control = healthy.servers.builder().build().unwrap();
+    let (before, _) = measure(&client, &control, secs(4));
     deployment.apply(fault);
     // For a minute, each write takes a survey along. That shows only beside a replica that is
     // awaited again, because the other cases save its round trip.
@@ -86,8 +94,8 @@ fn serial_alone_client_pauses_once_and_regains_its_rate(
         Fault::Resynchronize => secs(60),
         _ => Duration::ZERO,
     };
-    let (_, pauses) = measure(&client, secs(8) + watchful);
-    let (after, later_pauses) = measure(&client, secs(4));
+    let (_, pauses) = measure(&client, &control, secs(8) + watchful);
+    let (after, later_pauses) = measure(&client, &control, secs(4));
     println!(
         "{fault:?}: pauses {pauses:?}, then {:.2} of the rate",
         after / before
