@@ -15,6 +15,10 @@ use crate::transport::connection::{Capability, Term};
 use crate::transport::failure::{Cause, Failure};
 use crate::transport::replication::{Acks, Trailer};
 
+/// How long before a deadline the server should end a `WAIT`. An idle one can be 100 ms late with
+/// that, and the reply still has to arrive.
+const MARGIN: Duration = Duration::from_millis(300);
+
 /// The commands of one [`Trailer`]. They are never resent, because on a new socket a `WAIT` would
 /// succeed without confirming anything.
 pub(super) struct ReplicaWait {
@@ -47,6 +51,14 @@ impl ReplicaWait {
             duration,
             sent_at: Instant::now(),
             count: (trailer.replicas == 0).then_some(Ok(0)),
+        }
+    }
+
+    /// Shortens a wait for optional replicas, so that its reply arrives within the time that is `left`.
+    /// That cannot make a write count, and the prober gives a slow replica the rest of its time.
+    pub(super) fn fit_into(&mut self, left: Duration) {
+        if self.required == 0 {
+            self.duration = self.duration.min(longest_wait(left));
         }
     }
 
@@ -130,5 +142,28 @@ impl ReplicaWait {
         );
         let error = Error::new(ErrorKind::Replication, message);
         Err(Failure::maybe_applied(error.on_node(&address)))
+    }
+}
+
+/// A nearby replica gets a chance even if less than the [`MARGIN`] is `left`.
+fn longest_wait(left: Duration) -> Duration {
+    left.saturating_sub(MARGIN).max(left / 4)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::timing::{MAX_OVERRUN, ROLLBACK_RESERVE};
+    use crate::transport::replication::BRIEF_WAIT;
+
+    #[test]
+    fn shortest_call_has_time_for_a_whole_wait_and_a_shorter_one() {
+        let lateness = Duration::from_millis(100);
+        let budget = MAX_OVERRUN - ROLLBACK_RESERVE;
+        assert!(longest_wait(budget) >= BRIEF_WAIT);
+
+        let left = budget - (BRIEF_WAIT + lateness);
+        assert!(!longest_wait(left).is_zero());
+        assert!(longest_wait(left) + lateness < left);
     }
 }

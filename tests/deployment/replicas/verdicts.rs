@@ -15,6 +15,15 @@ use crate::deployment::helpers::*;
 /// How long a call with a time limit awaits a verdict.
 const MAX_HOLD: Duration = secs(8);
 
+/// A call with a short timeout has about 200 ms to spare behind a dead replica. Its threads, the proxy
+/// and the server can lose that in many small stalls.
+const STALL: Duration = ms(10);
+
+/// Whether a stall can explain `error`. It is never right to say busy.
+fn is_late(error: &Error) -> bool {
+    error.kind() == ErrorKind::Unavailable
+}
+
 #[rstest]
 #[ignore = "long level"]
 fn dead_replica_makes_no_free_lock_look_busy(
@@ -25,9 +34,7 @@ fn dead_replica_makes_no_free_lock_look_busy(
         let client = shard.client();
         shard.successor().server.kill().unwrap();
         let mut errors = Vec::new();
-        let has_stalled = unless_stalled(ms(50), || errors = try_free_locks(&client)).is_none();
-        // Such a call has less than a second for its requests. It is never right to say busy.
-        let is_late = |error: &Error| error.kind() == ErrorKind::Unavailable;
+        let has_stalled = unless_stalled(STALL, || errors = try_free_locks(&client)).is_none();
         let is_missed = has_stalled && !errors.is_empty() && errors.iter().all(is_late);
         (!is_missed).then_some(errors)
     });
@@ -51,6 +58,41 @@ fn try_free_locks(client: &Client) -> Vec<Error> {
         });
     });
     received.try_iter().filter_map(Result::err).collect()
+}
+
+/// The attempts of a set share a connection, on which a `WAIT` delays all that follows. This set spans
+/// two slots, so they have the least time, which is 550 ms after the timeout.
+#[rstest]
+#[ignore = "long level"]
+#[case::behind_another_call(false)]
+#[ignore = "long level"]
+#[case::resent_with_its_script(true)]
+fn second_wait_for_a_dead_replica_ends_within_a_timeout(#[case] is_resent: bool) -> TestResult {
+    let result = repeat_if_missed("no stall that uses up the time of a call", || {
+        let shard = Shard::start(Cluster);
+        let client = shard.client();
+        let set = client.multi_mutex(["a", "b"]);
+        set.lock().unwrap().unlock().unwrap();
+        // A whole `WAIT` now takes 300 ms, instead of ending at some later tick of the server.
+        shard.primary.query::<()>("CONFIG SET hz 500");
+        let proxy = &shard.primary.proxy;
+        let waits = proxy.always(is_wait, Action::DelayRequest(ms(50)));
+        shard.successor().server.kill().unwrap();
+        thread::scope(|scope| {
+            if is_resent {
+                shard.primary.query::<()>("SCRIPT FLUSH");
+            } else {
+                scope.spawn(|| client.multi_mutex(["c", "d"]).lock().map(drop).unwrap());
+                assert!(waits.wait_hit(TIMEOUT));
+            }
+            let mut result = Ok(());
+            let call = || result = set.try_lock_for(ms(1)).map(drop);
+            let has_stalled = unless_stalled(STALL, call).is_none();
+            let is_missed = has_stalled && result.as_ref().is_err_and(is_late);
+            (!is_missed).then_some(result)
+        })
+    });
+    Ok(result?)
 }
 
 /// Starts a call whose verdict is delayed until the rule is removed.

@@ -186,6 +186,12 @@ impl Driver {
     }
 
     /// Writes the requests that are still wanted, and one `WAIT` for all of them if they need it.
+    ///
+    /// That has to end in time for the most urgent one. Otherwise, a free lock could fail:
+    ///
+    /// 1. A replica dies, so that each `WAIT` lasts for all of its time.
+    /// 2. An acquire with a short timeout is queued behind one, or has to be resent after one.
+    /// 3. The primary grants it, but its caller gives up during the next.
     fn write(&mut self, connection: &mut Connection) -> Result<(), Failure> {
         let mut submissions = self.take_unwritten();
         let is_unwanted = |one: &mut Submission| !one.is_wanted() || !one.dispatch.try_send();
@@ -197,7 +203,16 @@ impl Driver {
         };
         let term = connection.term();
         let has_survey = self.add_survey(&mut submissions);
-        let wait = self.replicas.wait(self.scope, has_survey, term, longest);
+        let mut wait = self.replicas.wait(self.scope, has_survey, term, longest);
+        if let Some(wait) = &mut wait {
+            let requests = submissions.iter().map(|one| &one.request);
+            let budgets = requests
+                .filter(|it| it.scope == Scope::All)
+                .map(|it| it.budget);
+            if let Some(urgent) = budgets.min_by_key(|budget| budget.deadline()) {
+                wait.fit_into(urgent.remaining());
+            }
+        }
         connection.write(&self.exchange.send(submissions, term, wait))
     }
 
