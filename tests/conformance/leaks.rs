@@ -4,13 +4,17 @@
 //! covers every internal table at once, and its threads. The parent then examines the server.
 
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::array;
 use std::ops::Range;
 
 use crate::conformance::fixture::*;
 
 const COOLDOWN: Duration = secs(5);
 
-static HEAP_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// A prime, so that the usual sizes of blocks fall into different classes.
+const SIZE_CLASSES: usize = 1021;
+
+static HEAP_BYTES: [AtomicUsize; SIZE_CLASSES] = [const { AtomicUsize::new(0) }; SIZE_CLASSES];
 
 struct CountingAllocator;
 
@@ -27,16 +31,26 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        HEAP_BYTES.fetch_add(counted_size(layout), Ordering::Relaxed);
+        HEAP_BYTES[layout.size() % SIZE_CLASSES].fetch_add(counted_size(layout), Ordering::Relaxed);
         // SAFETY: The caller meets the same requirements.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        HEAP_BYTES.fetch_sub(counted_size(layout), Ordering::Relaxed);
+        HEAP_BYTES[layout.size() % SIZE_CLASSES].fetch_sub(counted_size(layout), Ordering::Relaxed);
         // SAFETY: The caller meets the same requirements.
         unsafe { System.dealloc(pointer, layout) }
     }
+}
+
+fn heap_bytes() -> [usize; SIZE_CLASSES] {
+    array::from_fn(|class| HEAP_BYTES[class].load(Ordering::Relaxed))
+}
+
+/// Adds up the size classes that have grown, so that freeing something else cannot hide a leak.
+fn growth_since(before: [usize; SIZE_CLASSES]) -> usize {
+    let classes = heap_bytes().into_iter().zip(before);
+    classes.map(|(now, then)| now.saturating_sub(then)).sum()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -168,6 +182,27 @@ impl Workload {
         }
     }
 
+    /// Runs rounds until one adds next to nothing to the heap, or else describes the last.
+    ///
+    /// Each round doubles the number of names, so that a leaking table must reallocate.
+    fn run_until_steady(&self) -> Result<(), String> {
+        let mut count = 8;
+        self.run(0..count);
+        loop {
+            let before = heap_bytes();
+            self.run(count..2 * count);
+            let growth = growth_since(before);
+            // Even a single pointer per name, after a single ending, would be too much.
+            if growth < count * size_of::<usize>() {
+                return Ok(());
+            }
+            if count == 64 {
+                return Err(format!("{count} more names per ending took {growth} bytes"));
+            }
+            count *= 2;
+        }
+    }
+
     fn end(&self, name: &str, ending: Ending) {
         let (primitive, wait) = (self.primitive, Wait::default());
         match ending {
@@ -248,23 +283,8 @@ fn use_many_names() {
         server_url: args[1].clone(),
     };
 
-    // Pools grow at unpredictable times, but only up to a limit, so some round adds next to nothing.
-    // Each round doubles the number of names, so that a leaking table must reallocate.
-    let mut count = 8;
-    workload.run(0..count);
-    loop {
-        let before = HEAP_BYTES.load(Ordering::Relaxed);
-        workload.run(count..2 * count);
-        let growth = HEAP_BYTES.load(Ordering::Relaxed).saturating_sub(before);
-        // Even a single pointer per name, after a single ending, would be too much.
-        if growth < count * size_of::<usize>() {
-            break;
-        }
-        assert!(
-            count < 256,
-            "{count} more names per ending took {growth} bytes"
-        );
-        count *= 2;
+    if let Err(growth) = workload.run_until_steady() {
+        return send_line(growth);
     }
 
     // Per client: three pool threads, the subscriber, the poller and eight watchdogs.
@@ -293,15 +313,32 @@ fn retention(key: &str, primitive: Primitive, is_redlock: bool) -> Duration {
     }
 }
 
-fn assert_no_leak<T: Topology>(primitive: Primitive) {
-    let servers = T::start();
-    let mut child = Child::builder(use_many_names)
-        .arg(servers.spec())
-        .arg(servers.node().server.url())
-        .arg(format!("{primitive:?}"))
-        .spawn();
-    child.wait_for("idle", secs(600));
+/// Returns a child whose heap has stopped growing, and its servers.
+///
+/// A leak spoils every round of every process. A stall can spoil one too, because it makes the child
+/// add something that it then keeps, such as a connection or a thread. The longer a round, the
+/// likelier it has a stall, so this starts over instead of going on to longer ones. That takes a
+/// new process, in which no leaking table has room to spare.
+fn start_steady_child<T: Topology>(primitive: Primitive) -> (T, Child) {
+    let mut failures = Vec::new();
+    for _ in 0..4 {
+        let servers = T::start();
+        let child = Child::builder(use_many_names)
+            .arg(servers.spec())
+            .arg(servers.node().server.url())
+            .arg(format!("{primitive:?}"))
+            .spawn();
+        let report = child.recv_line(secs(600));
+        if report == "idle" {
+            return (servers, child);
+        }
+        failures.push(report);
+    }
+    panic!("the heap grew in every round: {failures:?}");
+}
 
+fn assert_no_leak<T: Topology>(primitive: Primitive) {
+    let (servers, mut child) = start_steady_child::<T>(primitive);
     assert!(servers.proxy().connections() <= 2 * max_connections(DEFAULT_POOL_SIZE));
     let mut connection = servers.connection();
     let channels: Vec<String> = query(&mut connection, "PUBSUB CHANNELS");
