@@ -13,7 +13,7 @@ use super::replicas::{Replicas, question};
 use crate::error::{Delivery, Error, ErrorKind};
 use crate::transport::connection::{Capability, Term};
 use crate::transport::failure::{Cause, Failure};
-use crate::transport::replication::{Acks, Trailer};
+use crate::transport::replication::{Acks, BRIEF_WAIT, Trailer};
 
 /// How long before a deadline the server should end a `WAIT`. An idle one can be 100 ms late with
 /// that, and the reply still has to arrive.
@@ -29,6 +29,9 @@ pub(super) struct ReplicaWait {
     required: u32,
     /// How long the server waits.
     pub(super) duration: Duration,
+    /// How long it then waits for the optional replicas, if they have a `WAIT` of their own. The
+    /// reply to the first one clears this.
+    optional: Option<Duration>,
     /// When this was created, which is just before it is sent together with its writes.
     sent_at: Instant,
     /// The result of the `WAIT`, until the survey behind it has a reply too.
@@ -49,16 +52,20 @@ impl ReplicaWait {
             trailer,
             required,
             duration,
+            optional: None,
             sent_at: Instant::now(),
             count: (trailer.replicas == 0).then_some(Ok(0)),
         }
     }
 
-    /// Shortens a wait for optional replicas, so that its reply arrives within the time that is `left`.
-    /// That cannot make a write count, and the prober gives a slow replica the rest of its time.
+    /// Gives the optional replicas only a brief part of the time that is `left`. That cannot make a
+    /// write count, and the prober gives a slow one the rest. The required ones keep their time.
     pub(super) fn fit_into(&mut self, left: Duration) {
+        let brief = self.duration.min(BRIEF_WAIT).min(longest_wait(left));
         if self.required == 0 {
-            self.duration = self.duration.min(longest_wait(left));
+            self.duration = brief;
+        } else if self.trailer.replicas > self.required {
+            self.optional = Some(brief);
         }
     }
 
@@ -68,12 +75,11 @@ impl ReplicaWait {
     }
 
     pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
-        if self.waits() {
-            // To `WAIT`, zero means forever.
-            let millis = self.duration.as_millis().max(1);
-            let mut wait = redis::cmd("WAIT");
-            wait.arg(self.trailer.replicas).arg(millis);
-            wait.write_packed_command(bytes);
+        if let Some(brief) = self.optional {
+            encode_wait(self.required, self.duration, bytes);
+            encode_wait(self.trailer.replicas, brief, bytes);
+        } else if self.waits() {
+            encode_wait(self.trailer.replicas, self.duration, bytes);
         }
         if self.trailer.has_survey {
             question(&self.replicas.primacy.endpoint).write_packed_command(bytes);
@@ -87,6 +93,10 @@ impl ReplicaWait {
         written_at: Instant,
         reply: Result<Value, Failure>,
     ) -> Option<Result<Acks, Failure>> {
+        if self.optional.take().is_some() {
+            // The second `WAIT` counts the required replicas too, so it alone decides.
+            return None;
+        }
         let mut is_surveyed = None;
         if self.count.is_some() {
             let reply = reply.as_ref();
@@ -145,6 +155,13 @@ impl ReplicaWait {
     }
 }
 
+fn encode_wait(replicas: u32, duration: Duration, bytes: &mut Vec<u8>) {
+    // To `WAIT`, zero means forever.
+    let millis = duration.as_millis().max(1);
+    let mut wait = redis::cmd("WAIT");
+    wait.arg(replicas).arg(millis).write_packed_command(bytes);
+}
+
 /// A nearby replica gets a chance even if less than the [`MARGIN`] is `left`.
 fn longest_wait(left: Duration) -> Duration {
     left.saturating_sub(MARGIN).max(left / 4)
@@ -154,7 +171,6 @@ fn longest_wait(left: Duration) -> Duration {
 mod tests {
     use super::*;
     use crate::timing::{MAX_OVERRUN, ROLLBACK_RESERVE};
-    use crate::transport::replication::BRIEF_WAIT;
 
     #[test]
     fn shortest_call_has_time_for_a_whole_wait_and_a_shorter_one() {

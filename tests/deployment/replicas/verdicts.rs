@@ -15,8 +15,8 @@ use crate::deployment::helpers::*;
 /// How long a call with a time limit awaits a verdict.
 const MAX_HOLD: Duration = secs(8);
 
-/// A call with a short timeout has about 200 ms to spare behind a dead replica. Its threads, the proxy
-/// and the server can lose that in many small stalls.
+/// A call with a short timeout has 100 to 200 ms to spare behind a dead replica. Its threads, the
+/// proxy and the server can lose that in many small stalls.
 const STALL: Duration = ms(10);
 
 /// Whether a stall can explain `error`. It is never right to say busy.
@@ -60,8 +60,8 @@ fn try_free_locks(client: &Client) -> Vec<Error> {
     received.try_iter().filter_map(Result::err).collect()
 }
 
-/// The attempts of a set share a connection, on which a `WAIT` delays all that follows. This set spans
-/// two slots, so they have the least time, which is 550 ms after the timeout.
+/// The attempts of a set share a connection, on which a `WAIT` delays all that follows. This set
+/// spans two slots, so they have the least time, which is 550 ms after the timeout.
 #[rstest]
 #[ignore = "long level"]
 #[case::behind_another_call(false)]
@@ -85,14 +85,33 @@ fn second_wait_for_a_dead_replica_ends_within_a_timeout(#[case] is_resent: bool)
                 scope.spawn(|| client.multi_mutex(["c", "d"]).lock().map(drop).unwrap());
                 assert!(waits.wait_hit(TIMEOUT));
             }
-            let mut result = Ok(());
-            let call = || result = set.try_lock_for(ms(1)).map(drop);
-            let has_stalled = unless_stalled(STALL, call).is_none();
-            let is_missed = has_stalled && result.as_ref().is_err_and(is_late);
-            (!is_missed).then_some(result)
+            unless_made_late(|| set.try_lock_for(ms(1)).map(drop))
         })
     });
     Ok(result?)
+}
+
+/// A required replica gets half of the I/O timeout, which is far more than this call has.
+#[test]
+#[ignore = "long level"]
+fn set_with_a_short_timeout_needs_only_the_required_replicas() -> TestResult {
+    let result = repeat_if_missed("no stall that uses up the time of a call", || {
+        let shard = Shard::with_replicas(OneAddress, 2);
+        let client = shard.builder().min_replicas(1).build().unwrap();
+        let set = client.multi_mutex(["a", "b"]);
+        set.lock().unwrap().unlock().unwrap();
+        shard.successor().server.kill().unwrap();
+        unless_made_late(|| set.try_lock_for(ms(100)).map(drop))
+    });
+    Ok(result?)
+}
+
+/// Returns the result of `call`, unless it has failed and a stall can explain that.
+fn unless_made_late(call: impl FnOnce() -> Result<()>) -> Option<Result<()>> {
+    let mut result = Ok(());
+    let has_stalled = unless_stalled(STALL, || result = call()).is_none();
+    let is_missed = has_stalled && result.as_ref().is_err_and(is_late);
+    (!is_missed).then_some(result)
 }
 
 /// Starts a call whose verdict is delayed until the rule is removed.

@@ -205,13 +205,7 @@ impl Driver {
         let has_survey = self.add_survey(&mut submissions);
         let mut wait = self.replicas.wait(self.scope, has_survey, term, longest);
         if let Some(wait) = &mut wait {
-            let requests = submissions.iter().map(|one| &one.request);
-            let budgets = requests
-                .filter(|it| it.scope == Scope::All)
-                .map(|it| it.budget);
-            if let Some(urgent) = budgets.min_by_key(|budget| budget.deadline()) {
-                wait.fit_into(urgent.remaining());
-            }
+            wait.fit_into(time_for_replicas(&submissions));
         }
         connection.write(&self.exchange.send(submissions, term, wait))
     }
@@ -402,6 +396,14 @@ impl Driver {
     fn min_timeout(&self) -> Duration {
         MIN_MEANINGFUL_TIMEOUT + 2 * self.pool.endpoint().health.latency()
     }
+}
+
+/// Returns the time until the first caller gives up who needs the replicas' answer.
+fn time_for_replicas(submissions: &[Submission]) -> Duration {
+    let requests = submissions.iter().map(|one| &one.request);
+    let needy = requests.filter(|request| request.scope == Scope::All);
+    let urgent = needy.min_by_key(|request| request.budget.deadline());
+    urgent.map_or(Duration::MAX, |request| request.budget.remaining())
 }
 
 /// Returns the end and the length of the timeout that ends first, given their starts and lengths.
