@@ -87,7 +87,8 @@ impl<'a> Probe<'a> {
 
     /// Returns what the type writes with this `replacement`, or `None` if it rejects that.
     fn output_with(&self, range: Range<usize>, replacement: &str) -> Option<String> {
-        let (before, after) = (&self.stored[..range.start], &self.stored[range.end..]);
+        let before = &self.stored[..range.start];
+        let after = &self.stored[range.end..];
         (self.round_trip)(&[before, replacement, after].concat())
     }
 
