@@ -162,7 +162,8 @@ fn encode_wait(replicas: u32, duration: Duration, bytes: &mut Vec<u8>) {
     wait.arg(replicas).arg(millis).write_packed_command(bytes);
 }
 
-/// A nearby replica gets a chance even if less than the [`MARGIN`] is `left`.
+/// Returns how long a `WAIT` may take if this much time is `left`. It gets at least a quarter, so
+/// that a nearby replica can answer even if there is no time for the [`MARGIN`].
 fn longest_wait(left: Duration) -> Duration {
     left.saturating_sub(MARGIN).max(left / 4)
 }

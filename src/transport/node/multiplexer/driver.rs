@@ -185,9 +185,9 @@ impl Driver {
         self.write(connection)
     }
 
-    /// Writes the requests that are still wanted, and one `WAIT` for all of them if they need it.
+    /// Writes the requests that are still wanted, and a shared wait for replicas if they need one.
     ///
-    /// That has to end in time for the most urgent one. Otherwise, a free lock could fail:
+    /// That wait has to end in time for the most urgent request. Otherwise:
     ///
     /// 1. A replica dies, so that each `WAIT` lasts for all of its time.
     /// 2. An acquire with a short timeout is queued behind one, or has to be resent after one.
@@ -398,7 +398,7 @@ impl Driver {
     }
 }
 
-/// Returns the time until the first caller gives up who needs the replicas' answer.
+/// Returns how much time is left for the most urgent request that needs all replicas.
 fn time_for_replicas(submissions: &[Submission]) -> Duration {
     let requests = submissions.iter().map(|one| &one.request);
     let needy = requests.filter(|request| request.scope == Scope::All);
